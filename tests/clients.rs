@@ -1,5 +1,8 @@
-//! Client libraries other than kubectl against real servers with real containers: Python `kubernetes`, `@kubernetes/client-node`, kube-rs.
-//! The first two are programs in `tests/clients/` that check what they get; `scripts/clients` installs their libraries.
+//! Tests Python `kubernetes`, `@kubernetes/client-node` and kube-rs against a real server with real
+//! containers.
+//!
+//! The first two use self-checking scripts in `tests/clients/`. `scripts/clients` installs their
+//! libraries.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -24,7 +27,7 @@ use serde_json::json;
 
 fn main() {
     let arguments = Arguments::from_args();
-    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || installed().join("installed").exists());
+    let libraries = Requirement::Feature("the client libraries (scripts/clients)", || install_dir().join("installed").exists());
     let trials = vec![
         guard(Trial::test("python kubernetes", python), &[Requirement::Root, libraries]),
         guard(Trial::test("node client-node", node), &[Requirement::Root, libraries]),
@@ -33,29 +36,29 @@ fn main() {
     libtest_mimic::run(&arguments, trials).exit();
 }
 
-fn installed() -> PathBuf {
+fn install_dir() -> PathBuf {
     repository().join("target/clients")
 }
 
-fn program(name: &str) -> PathBuf {
+fn script_path(name: &str) -> PathBuf {
     repository().join("tests/clients").join(name)
 }
 
-/// A client program with its output piped, which does not outlive its test.
-struct Running(Child);
+/// A client process with piped stdio, killed on drop.
+struct ClientProcess(Child);
 
-impl Running {
+impl ClientProcess {
     fn start(command: &mut Command) -> Self {
-        Running(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
+        ClientProcess(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap())
     }
 
-    /// What it says from now on must be `ok NAME` for each of the names, and it must end well.
+    /// Checks that the client prints `ok NAME` for each name and exits successfully.
     fn finish(mut self, lines: impl Iterator<Item = String>, names: &[&str]) -> Result<(), Failed> {
-        let said: Vec<String> = lines.collect();
+        let actual: Vec<String> = lines.collect();
         let mut errors = String::new();
         self.0.stderr.take().unwrap().read_to_string(&mut errors)?;
-        let wanted: Vec<String> = names.iter().map(|name| format!("ok {name}")).collect();
-        if self.0.wait()?.success() && said == wanted { Ok(()) } else { Err(format!("{said:?} instead of {wanted:?}\n{errors}").into()) }
+        let expected: Vec<String> = names.iter().map(|name| format!("ok {name}")).collect();
+        if self.0.wait()?.success() && actual == expected { Ok(()) } else { Err(format!("{actual:?} instead of {expected:?}\n{errors}").into()) }
     }
 
     fn lines(&mut self) -> impl Iterator<Item = String> + use<> {
@@ -63,7 +66,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ClientProcess {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -73,34 +76,34 @@ impl Drop for Running {
 fn python() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "python");
-    let mut command = Command::new(installed().join("venv/bin/python"));
-    let mut client = Running::start(command.arg(program("python_client.py")).arg(server.kubeconfig()).arg("python"));
+    let mut command = Command::new(install_dir().join("venv/bin/python"));
+    let mut client = ClientProcess::start(command.arg(script_path("python_client.py")).arg(server.kubeconfig()).arg("python"));
     let lines = client.lines();
     client.finish(lines, &["typed_jobs", "errors", "watches", "logs", "streams", "attached", "manifests"])?;
     server.stop();
     Ok(())
 }
 
-/// The server is killed under the client's informer and comes back on the same port.
+/// Also kills the server and restarts it on the same port while the client's informer is running.
 fn node() -> Result<(), Failed> {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir()?;
     let data = directory.path().join("data");
     import_busybox(&data);
     let mut server = Server::start_in(&data, &[]);
     Kubectl::new(&newest_kubectl(), &server, "node");
-    // Modules are looked for beside the program.
-    let copy = installed().join("node_client.mjs");
-    fs::copy(program("node_client.mjs"), &copy)?;
-    let mut client = Running::start(Command::new(installed().join("node")).arg(copy).arg(server.kubeconfig()).arg("node"));
-    let mut keys = client.0.stdin.take().unwrap();
+    // Node resolves modules relative to the script.
+    let copy = install_dir().join("node_client.mjs");
+    fs::copy(script_path("node_client.mjs"), &copy)?;
+    let mut client = ClientProcess::start(Command::new(install_dir().join("node")).arg(copy).arg(server.kubeconfig()).arg("node"));
+    let mut stdin = client.0.stdin.take().unwrap();
     let mut lines = client.lines();
     let before: Vec<String> = lines.by_ref().take_while(|line| line != "restart").collect();
     if before == ["ok objects", "ok streams"] {
         let address = server.url.trim_start_matches("https://").to_owned();
         server.kill();
         server = Server::start_at(&data, &address, &[]);
-        // One that has ended meanwhile says why below.
-        let _ = keys.write_all(b"go\n");
+        // If the client has already exited, `finish` reports why.
+        let _ = stdin.write_all(b"go\n");
     }
     client.finish(before.into_iter().chain(lines), &["objects", "streams", "informer"])?;
     server.stop();
@@ -111,7 +114,7 @@ fn rust() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "rust");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(typed(&server.kubeconfig())).map_err(|error| error.to_string())?;
+    runtime.block_on(check_typed_api(&server.kubeconfig())).map_err(|error| error.to_string())?;
     server.stop();
     Ok(())
 }
@@ -121,13 +124,13 @@ fn job(script: &str) -> Result<Job, serde_json::Error> {
     serde_json::from_value(json!({"metadata": {"name": "typed"}, "spec": {"template": {"spec": pod}}}))
 }
 
-async fn typed(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Error>> {
+async fn check_typed_api(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig)?;
     let client = Client::try_from(kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?)?;
     let (jobs, pods): (Api<Job>, Api<Pod>) = (Api::namespaced(client.clone(), "rust"), Api::namespaced(client, "rust"));
-    let made = jobs.create(&PostParams::default(), &job("echo from the pod")?).await?;
-    assert_eq!(made.spec.as_ref().and_then(|spec| spec.completions), Some(1));
-    // From the beginning, and to the end of its Pod.
+    let created = jobs.create(&PostParams::default(), &job("echo from the pod")?).await?;
+    assert_eq!(created.spec.as_ref().and_then(|spec| spec.completions), Some(1));
+    // Watch until the Pod has succeeded.
     let mut events = pods.watch(&WatchParams::default().labels("job-name=typed").timeout(60), "0").await?.boxed();
     let name = loop {
         match events.try_next().await?.ok_or("the watch ended")? {
@@ -157,31 +160,31 @@ async fn typed(kubeconfig: &Path) -> Result<(), Box<dyn std::error::Error>> {
     jobs.delete("typed", &DeleteParams::background()).await?;
     let mut events = jobs.watch(&WatchParams::default().timeout(60), &listed.metadata.resource_version.ok_or("no version")?).await?.boxed();
     while !matches!(events.try_next().await?.ok_or("the watch ended")?, WatchEvent::Deleted(_)) {}
-    evicted(&pods).await
+    check_eviction(&pods).await
 }
 
-/// A running Pod is evicted: its status says why, and it goes.
-async fn evicted(pods: &Api<Pod>) -> Result<(), Box<dyn std::error::Error>> {
+/// Evicts a running Pod and checks that it is deleted with a DisruptionTarget condition.
+async fn check_eviction(pods: &Api<Pod>) -> Result<(), Box<dyn std::error::Error>> {
     let container = json!({"name": "main", "image": "busybox", "command": ["sleep", "1000"]});
     let pod = serde_json::from_value(
         json!({"metadata": {"name": "evicted"}, "spec": {"terminationGracePeriodSeconds": 1, "containers": [container]}}),
     )?;
     pods.create(&PostParams::default(), &pod).await?;
     let mut events = pods.watch(&WatchParams::default().fields("metadata.name=evicted").timeout(60), "0").await?.boxed();
-    let mut asked = false;
+    let mut eviction_requested = false;
     loop {
         match events.try_next().await?.ok_or("the watch ended")? {
             WatchEvent::Added(pod) | WatchEvent::Modified(pod) => {
                 let running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
-                if running && !asked {
-                    asked = true;
+                if running && !eviction_requested {
+                    eviction_requested = true;
                     pods.evict("evicted", &EvictParams::default()).await?;
                 }
             }
             WatchEvent::Deleted(pod) => {
                 let conditions = pod.status.and_then(|status| status.conditions).unwrap_or_default();
                 let target = conditions.iter().find(|condition| condition.type_ == "DisruptionTarget").ok_or("no reason")?;
-                assert!(asked && target.reason.as_deref() == Some("EvictionByEvictionAPI"), "{target:?}");
+                assert!(eviction_requested && target.reason.as_deref() == Some("EvictionByEvictionAPI"), "{target:?}");
                 return Ok(());
             }
             WatchEvent::Bookmark(_) => {}

@@ -1,5 +1,5 @@
-//! The built server with real containers, killed again and again: what testing/crash audits, with few rounds. More of them: `cargo xtask
-//! crash --rounds N`. And the same server on a disk that fails, and under a clock that jumps.
+//! Runs a few rounds of testing/crash against the built server, and tests it with a failing disk
+//! and a jumping clock. For more rounds, use `cargo xtask crash --rounds N`.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -8,26 +8,26 @@ use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
 use fixture::{Kubectl, Server};
 use nix::errno::Errno;
-use piecework_crash::Agent;
+use piecework_crash::AgentMode;
 use piecework_harness::{host_test, main};
 
-/// The same choices every time; when somebody dies within a request is still chance.
+/// Fixes the random choices. The exact timing of a kill still varies.
 const SEED: u64 = 20261217;
 
 #[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
-fn crashes_lose_nothing_repeat_nothing_and_leave_nothing() {
-    let summary = crashes(Agent::InServer, 38);
-    // The rounds are enough for every named point, and there was a spawner to kill.
-    assert!(summary.at_points.values().all(|deaths| *deaths > 0), "{summary:?}");
+fn survives_crashes_with_embedded_agent() {
+    let summary = run_crash_rounds(AgentMode::InServer, 38);
+    // Every named crash point was hit, and a spawner was killed.
+    assert!(summary.crashes_by_point.values().all(|count| *count > 0), "{summary:?}");
     assert!(summary.spawners_killed > 0 && summary.work.runs > 0, "{summary:?}");
 }
 
 #[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
-fn nor_do_those_of_an_agent_without_its_server_and_the_other_way_round() {
-    crashes(Agent::Apart, 10);
+fn survives_crashes_with_separate_agent() {
+    run_crash_rounds(AgentMode::Separate, 10);
 }
 
-fn crashes(agent: Agent, rounds: u32) -> piecework_crash::Summary {
+fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let options = piecework_crash::Options {
         program: fixture::PIECEWORK.into(),
@@ -42,37 +42,39 @@ fn crashes(agent: Agent, rounds: u32) -> piecework_crash::Summary {
     summary
 }
 
-/// A server over `DIRECTORY/data` whose fault of this variable is told by the link `DIRECTORY/fault` (testing/crash/src/faults.c).
+/// Starts a server on `DIRECTORY/data` with the fault that `variable` enables. The symlink
+/// `DIRECTORY/fault` controls it (testing/crash/src/faults.c).
 fn server_with_fault(directory: &Path, variable: &str) -> (Server, Kubectl) {
     let mut command = Command::new(fixture::PIECEWORK);
-    command.arg("server").env("LD_PRELOAD", piecework_crash::faults::library(directory).unwrap()).env(variable, directory.join("fault"));
+    command.arg("server").env("LD_PRELOAD", piecework_crash::faults::build_library(directory).unwrap()).env(variable, directory.join("fault"));
     command.env_remove("RUST_LOG");
     let server = Server::launch(command, &directory.join("data"), "127.0.0.1:0", &[]);
     let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
     (server, k)
 }
 
-/// With the image in `data`, and the FIFO `go`.
-fn prepared() -> tempfile::TempDir {
+/// Creates a directory with the image imported into `data`, and the FIFO `go`.
+fn prepare_directory() -> tempfile::TempDir {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     fixture::import_busybox(&directory.path().join("data"));
     nix::unistd::mkfifo(&directory.path().join("go"), nix::sys::stat::Mode::S_IRWXU).unwrap();
     directory
 }
 
-/// Starts a Job that runs until somebody writes to `go`. Out: its name for kubectl.
-fn waiting_job(k: &Kubectl, directory: &Path, name: &str) -> String {
-    k.apply(&fixture::sharing(directory, "/mark", &fixture::job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go")));
+/// Starts a Job that runs until `go` is written to, and returns `job/NAME`.
+fn start_blocked_job(k: &Kubectl, directory: &Path, name: &str) -> String {
+    k.apply(&fixture::with_host_path(directory, "/mark", &fixture::job(name, "  backoffLimit: 0\n", "Never", "cat /mark/go")));
     let job = format!("job/{name}");
     k.wait("jsonpath={.status.ready}=1", &job);
     job
 }
 
-/// Writes are refused with their reason and reads go on. Afterwards nobody has to do anything: a Job that ended meanwhile is complete, and
-/// what was acknowledged, and nothing else, outlives a crash.
+/// While the disk fails, writes are rejected with the cause and reads still work. Recovery is
+/// automatic: a Job that finished in the meantime completes, and exactly the acknowledged writes
+/// survive a crash.
 #[host_test(Root)]
-fn a_failing_disk_loses_nothing_and_needs_no_hands() {
-    let directory = prepared();
+fn recovers_from_disk_failures() {
+    let directory = prepare_directory();
     let [data, fault, go] = ["data", "fault", "go"].map(|name| directory.path().join(name));
     let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_DISK");
     let is_failing = || k.ok(&["get", "--raw", "/metrics"]).contains("\npiecework_store_writes_failing 1\n");
@@ -83,17 +85,17 @@ fn a_failing_disk_loses_nothing_and_needs_no_hands() {
         ("unsynced", "sync", Errno::EIO, "disk I/O error"),
     ];
     for (name, call, error, reason) in rows {
-        let job = waiting_job(&k, directory.path(), name);
+        let job = start_blocked_job(&k, directory.path(), name);
         assert!(!is_failing(), "{name}");
         symlink(format!("{call} {}", error as i32), &fault).unwrap();
         fs::write(&go, "go\n").unwrap();
-        let refused = k.fails(&["create", "job", "refused", "--image=busybox"]);
-        assert!(refused.contains(reason) && is_failing(), "{name}: {refused}");
+        let stderr = k.fails(&["create", "job", "refused", "--image=busybox"]);
+        assert!(stderr.contains(reason) && is_failing(), "{name}: {stderr}");
         assert_eq!(k.jsonpath(&[&job], "{.status.active}"), "1", "{name}");
         fs::remove_file(&fault).unwrap();
         k.wait("condition=complete", &job);
     }
-    assert_eq!(server.log().matches("writes work again").count(), rows.len(), "{}", server.log());
+    assert_eq!(server.log().matches("store writes have recovered").count(), rows.len(), "{}", server.log());
     server.kill();
     let mut server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&fixture::newest_kubectl(), &server, "default");
@@ -101,27 +103,27 @@ fn a_failing_disk_loses_nothing_and_needs_no_hands() {
     server.stop();
 }
 
-/// Six hours ahead, then six behind the truth: what ran goes on to its end, new Jobs run, what has become due happens, and a server starts
-/// on a store that is of its future.
+/// Sets the clock six hours ahead, then six behind. Running Jobs finish, new Jobs run, TTLs expire,
+/// and the server restarts on a store with future timestamps.
 #[host_test(Root)]
-fn a_clock_that_jumps_by_hours_loses_nothing_and_needs_no_hands() {
-    let directory = prepared();
+fn tolerates_clock_jumps() {
+    let directory = prepare_directory();
     let [clock, next, go] = ["fault", "next", "go"].map(|name| directory.path().join(name));
     let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_CLOCK");
-    let runs = |k: &Kubectl, name: &str, more: &str| {
-        k.apply(&fixture::job(name, more, "Never", "true"));
+    let run_job = |k: &Kubectl, name: &str, spec: &str| {
+        k.apply(&fixture::job(name, spec, "Never", "true"));
         k.wait("condition=complete", &format!("job/{name}"));
         k.jsonpath(&["job", name], "{.status.completionTime}").parse::<jiff::Timestamp>().unwrap()
     };
-    let truth = runs(&k, "expires", "  ttlSecondsAfterFinished: 3600\n");
+    let real_time = run_job(&k, "expires", "  ttlSecondsAfterFinished: 3600\n");
     for (name, hours) in [("ahead", 6), ("behind", -6)] {
-        let job = waiting_job(&k, directory.path(), name);
+        let job = start_blocked_job(&k, directory.path(), name);
         symlink((hours * 3600).to_string(), &next).unwrap();
         fs::rename(&next, &clock).unwrap();
-        let told = runs(&k, &format!("new-{name}"), "");
-        assert_eq!((told.duration_since(truth).as_secs_f64() / 3600.0).round(), f64::from(hours));
+        let reported_time = run_job(&k, &format!("new-{name}"), "");
+        assert_eq!((reported_time.duration_since(real_time).as_secs_f64() / 3600.0).round(), f64::from(hours));
         if hours > 0 {
-            // Old kubectls fail where it has gone before they look.
+            // Old kubectl versions fail if the object is already gone.
             k.output(&["wait", "--for=delete", "--timeout=120s", "job/expires"]);
             assert!(k.fails(&["get", "job/expires"]).contains("NotFound"));
         }
@@ -130,7 +132,7 @@ fn a_clock_that_jumps_by_hours_loses_nothing_and_needs_no_hands() {
     }
     server.kill();
     let (mut server, k) = server_with_fault(directory.path(), "PIECEWORK_CLOCK");
-    runs(&k, "restarted", "");
+    run_job(&k, "restarted", "");
     let all = k.jsonpath(&["jobs"], "{.items[*].metadata.name}: {.items[*].status.succeeded}{.items[*].status.failed}");
     assert_eq!(all, "ahead behind new-ahead new-behind restarted: 1 1 1 1 1");
     server.stop();

@@ -1,8 +1,5 @@
-//! The same Pods through another container runtime: a containerd of our own (Debian's, with runc and Debian's CNI plugins), which ends with
-//! the test.
-//!
-//! In: the busybox image, imported into that containerd. Out: nothing: no container, mount or bridge is left. Never: touches a containerd
-//! of the machine.
+//! Runs Pods through the CRI on a private containerd with runc and Debian's CNI plugins, and checks
+//! that nothing leaks. The host's own containerd is not used.
 #![allow(clippy::unwrap_used)]
 
 #[path = "fixture/containerd.rs"]
@@ -12,7 +9,7 @@ mod fixture;
 use std::fs;
 
 use containerd::{Containerd, boot};
-use fixture::{Kubectl, SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
+use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, newest_kubectl, objects::object, text};
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
 use serde_json::json;
@@ -28,7 +25,7 @@ fn jobs_through_containerd() {
     let node = object(&k, &["nodes"]);
     assert!(node["items"][0]["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap().starts_with("containerd://1."), "{node:#}");
 
-    // Output, environment, a ConfigMap, part of a volume, the host name, limits.
+    // Logs, environment, a ConfigMap, a subPath mount, the hostname and limits.
     k.ok(&["create", "configmap", "settings", "--from-literal=colour=blue"]);
     let manifest = r#"
 apiVersion: batch/v1
@@ -54,23 +51,24 @@ spec:
     k.wait("condition=complete", "job/all");
     assert_eq!(k.ok(&["logs", "job/all"]), "blue\nblue\nbegun\n1\n1000\nSeccomp:\t2\n67108864\n");
 
-    // A full log is rotated, and read as one. The container looks at its own files, until all that it printed is there: Debian's
-    // containerd drops what is still on its way when a container ends (docs/compat.md).
-    let much = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
-    k.apply(&fixture::sharing(&data.join("node/logs"), "/logs", &job("much", "", "Never", much)).replace("busybox", "busybox:test"));
+    // A rotated log is read as one stream. The container waits until its output is in the log
+    // files, because Debian's containerd drops buffered output when a container exits
+    // (docs/compat.md).
+    let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1 ] && grep -q more /logs/*much*/*/0.log; do echo more; usleep 100000; done";
+    k.apply(&fixture::with_host_path(&data.join("node/logs"), "/logs", &job("much", "", "Never", verbose_script)).replace("busybox", "busybox:test"));
     k.wait("condition=complete", "job/much");
     let log = k.ok(&["logs", "job/much"]);
     let lines: Vec<&str> = log.lines().take_while(|line| *line != "more").collect();
-    let right = lines.iter().zip(1..).take_while(|(line, number)| line.parse() == Ok(*number)).count();
-    assert_eq!((right, lines.len()), (300_000, 300_000), "then come {:?}", &lines[right..lines.len().min(right + 3)]);
+    let in_order = lines.iter().zip(1..).take_while(|(line, number)| line.parse() == Ok(*number)).count();
+    assert_eq!((in_order, lines.len()), (300_000, 300_000), "next lines: {:?}", &lines[in_order..lines.len().min(in_order + 3)]);
 
-    // Exit codes, termination messages, programs that are not there, retries.
+    // Exit codes, termination messages, missing executables and retries.
     k.apply(&job("fails", "  backoffLimit: 1\n", "Never", "echo why > /dev/termination-log; exit 3").replace("busybox", "busybox:test"));
     k.wait("condition=failed", "job/fails");
     let pods = object(&k, &["pods", "-l", "job-name=fails"]);
     assert_eq!(pods["items"].as_array().unwrap().len(), 2);
-    let ended = &pods["items"][0]["status"]["containerStatuses"][0]["state"]["terminated"];
-    assert_eq!((&ended["exitCode"], &ended["message"], &ended["reason"]), (&json!(3), &json!("why\n"), &json!("Error")), "{ended}");
+    let termination = &pods["items"][0]["status"]["containerStatuses"][0]["state"]["terminated"];
+    assert_eq!((&termination["exitCode"], &termination["message"], &termination["reason"]), (&json!(3), &json!("why\n"), &json!("Error")), "{termination}");
     k.ok(&[
         "run",
         "nothing",
@@ -85,8 +83,8 @@ spec:
     let state = object(&k, &["pod", "nothing"])["status"]["containerStatuses"][0]["state"]["terminated"].clone();
     assert_eq!((&state["reason"], &state["exitCode"]), (&json!("StartError"), &json!(128)), "{state}");
 
-    // A Pod that stays: probes, exec, an address that answers; a server that is killed meanwhile finds it again.
-    let stays = r#"
+    // A long-running Pod for probes, exec, networking and recovery after a server crash.
+    let server_pod = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: stays, labels: {app: stays}}
@@ -98,32 +96,32 @@ spec:
     command: [sh, -c, "touch /up; echo started; while :; do echo pong | nc -l -p 7000; done"]
     readinessProbe: {exec: {command: [cat, /up]}, periodSeconds: 1}
 "#;
-    k.apply(stays);
+    k.apply(server_pod);
     k.wait("condition=ready", "pod/stays");
     assert_eq!(k.ok(&["exec", "stays", "--", "sh", "-c", "echo inside; hostname"]), "inside\nstays\n");
-    // Input that ends and an exit code; a terminal; the container's own program.
+    // Exec with stdin EOF and an exit code, then a TTY, then attach.
     let piped = k.with_manifest(&["exec", "-i", "stays", "--", "sh", "-c", "wc -c; exit 5"], "1234567");
     assert_eq!((piped.status.code(), String::from_utf8_lossy(&piped.stdout).trim()), (Some(5), "7"), "{}", text(&piped));
-    let refused = k.fails(&["exec", "stays", "--", "/no/such/program"]);
-    assert!(refused.contains("no such file or directory"), "{refused}");
-    // A container that is added, with more rights than the Pod was made with. It sees the program of the other one. Older clients cannot
-    // ask for it.
+    let stderr = k.fails(&["exec", "stays", "--", "/no/such/program"]);
+    assert!(stderr.contains("no such file or directory"), "{stderr}");
+    // An ephemeral container with more privileges than the Pod sees its target's processes. Older
+    // kubectl versions lack the profile.
     if k.minor() >= 30 {
         let container = k.jsonpath(&["pod", "stays"], "{.spec.containers[0].name}");
-        let (target, look) = (format!("--target={container}"), "tr '\\0' ' ' < /proc/1/cmdline");
-        let added = ["debug", "stays", "--image=busybox:test", "--profile=sysadmin", &target, "--container=look", "--", "sh", "-c", look];
-        k.ok(&added);
+        let (target, script) = (format!("--target={container}"), "tr '\\0' ' ' < /proc/1/cmdline");
+        let debug_args = ["debug", "stays", "--image=busybox:test", "--profile=sysadmin", &target, "--container=look", "--", "sh", "-c", script];
+        k.ok(&debug_args);
         k.watch_until(
             &["pods", "--field-selector=metadata.name=stays"],
             "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}",
             |code| code == "0",
         );
-        let seen = k.ok(&["logs", "stays", "-c", "look"]);
-        assert!(seen.contains("sh -c"), "{seen}");
+        let output = k.ok(&["logs", "stays", "-c", "look"]);
+        assert!(output.contains("sh -c"), "{output}");
     }
-    let seen = text(&in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", SIZE])).output().unwrap());
-    assert!(seen.contains("33 99"), "{seen}");
-    let listens = r#"
+    let output = text(&in_terminal(&k.command(&["exec", "-it", "stays", "--", "sh", "-c", PRINT_TERMINAL_SIZE])).output().unwrap());
+    assert!(output.contains("33 99"), "{output}");
+    let stdin_pod = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: listens}
@@ -131,14 +129,14 @@ spec:
   restartPolicy: Never
   containers: [{name: main, image: "busybox:test", stdin: true, stdinOnce: true, command: [sh, -c, "while read line; do echo \"<$line>\"; done; echo over"]}]
 "#;
-    k.apply(listens);
+    k.apply(stdin_pod);
     k.wait("condition=ready", "pod/listens");
     let attached = text(&k.with_manifest(&["attach", "-i", "listens"], "one\ntwo\n"));
     assert!(attached.contains("<one>\n<two>\n"), "{attached}");
     k.wait("jsonpath={.status.phase}=Succeeded", "pod/listens");
     assert_eq!(k.ok(&["logs", "listens"]), "<one>\n<two>\nover\n");
-    // A stop signal that the image does not name.
-    let stops = r#"
+    // A stop signal that overrides the image's.
+    let stop_signal_pod = r#"
 apiVersion: v1
 kind: Pod
 metadata: {name: stops}
@@ -152,7 +150,7 @@ spec:
     readinessProbe: {exec: {command: [cat, /up]}, periodSeconds: 1}
     lifecycle: {stopSignal: SIGUSR1}
 "#;
-    k.apply(stops);
+    k.apply(stop_signal_pod);
     k.wait("condition=ready", "pod/stops");
     k.ok(&["patch", "pod", "stops", "-p", r#"{"spec": {"activeDeadlineSeconds": 1}}"#]);
     let code = k.watch_until(
@@ -161,11 +159,11 @@ spec:
         |code| !code.is_empty(),
     );
     assert_eq!(code.as_deref(), Some("7"));
-    // A Service by its name, from another Pod and from the Pod behind it; the API server.
+    // Reach a Service by name from another Pod and from its own backend, and reach the API server.
     k.ok(&["expose", "pod", "stays", "--port=80", "--target-port=7000"]);
-    let asks = "until [ \"$(nc -w 5 stays 80 </dev/null)\" = pong ]; do :; done; nslookup kubernetes.default.svc.cluster.local | grep -c 10.96.0.1; \
+    let client_script = "until [ \"$(nc -w 5 stays 80 </dev/null)\" = pong ]; do :; done; nslookup kubernetes.default.svc.cluster.local | grep -c 10.96.0.1; \
                 nc -w 5 kubernetes.default.svc 443 </dev/null && echo reached";
-    k.apply(&job("asks", "  backoffLimit: 0\n", "Never", asks).replace("busybox", "busybox:test"));
+    k.apply(&job("asks", "  backoffLimit: 0\n", "Never", client_script).replace("busybox", "busybox:test"));
     k.wait("condition=complete", "job/asks");
     assert!(k.ok(&["logs", "job/asks"]).ends_with("reached\n"));
     assert_eq!(
@@ -176,44 +174,44 @@ spec:
     let address = before["status"]["podIP"].as_str().unwrap();
     assert!(address.starts_with("10.254.93."), "{address}");
     let mut stream = std::net::TcpStream::connect((address, 7000)).unwrap();
-    let mut answer = String::new();
-    std::io::Read::read_to_string(&mut stream, &mut answer).unwrap();
-    assert_eq!(answer, "pong\n");
-    // Without its runtime the node takes no Pods; those that run are not disturbed.
+    let mut response = String::new();
+    std::io::Read::read_to_string(&mut stream, &mut response).unwrap();
+    assert_eq!(response, "pong\n");
+    // While the runtime is down the node is not ready, but running Pods are unaffected.
     containerd.stop();
     let readiness = r#"{.status.conditions[?(@.type=="Ready")].message}"#;
     assert!(k.watch_until(&["nodes"], readiness, |message| message.contains("cannot be reached")).is_some());
     containerd.process = boot(directory.path());
     assert!(k.watch_until(&["nodes"], readiness, |message| message.ends_with("ready status")).is_some());
     server.kill();
-    // As of a Pod whose sandbox had just been removed.
-    let left = data.join("runtime/cri/gone");
-    fs::create_dir_all(left.join("etc")).unwrap();
+    // Simulate the leftovers of a sandbox that was removed just before the crash.
+    let leftover = data.join("runtime/cri/gone");
+    fs::create_dir_all(leftover.join("etc")).unwrap();
     let mut server = Server::start_in(&data, &[&runtime]);
     let k = Kubectl::new(&newest_kubectl(), &server, "after");
-    let stays = ["-n", "cri", "pod", "stays"];
+    let server_pod = ["-n", "cri", "pod", "stays"];
     k.ok(&["-n", "cri", "wait", "--for=condition=ready", "pod/stays", "--timeout=60s"]);
     assert_eq!(k.ok(&["-n", "cri", "exec", "stays", "--", "ls", "/up"]), "/up\n");
-    assert!(!left.exists());
-    let after = object(&k, &stays);
+    assert!(!leftover.exists());
+    let after = object(&k, &server_pod);
     assert_eq!(before["status"]["containerStatuses"][0]["containerID"], after["status"]["containerStatuses"][0]["containerID"]);
     assert_eq!(after["status"]["containerStatuses"][0]["restartCount"], 0);
     assert_eq!(k.ok(&["-n", "cri", "logs", "stays"]), "started\n");
-    // A sandbox that dies is made anew.
+    // A sandbox that dies is recreated.
     for task in containerd.ctr(&["tasks", "list"]).lines().filter(|line| line.contains("RUNNING")) {
         let process = task.split_whitespace().nth(1).unwrap().parse().unwrap();
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(process), nix::sys::signal::Signal::SIGKILL);
     }
     let state = "{.status.containerStatuses[0].restartCount} {.status.containerStatuses[0].ready}";
-    let stays = ["-n", "cri", "pods", "--field-selector=metadata.name=stays"];
-    assert!(k.watch_until(&stays, state, |state| state.ends_with(" true") && !state.starts_with('0')).is_some());
+    let server_pod = ["-n", "cri", "pods", "--field-selector=metadata.name=stays"];
+    assert!(k.watch_until(&server_pod, state, |state| state.ends_with(" true") && !state.starts_with('0')).is_some());
 
     server.stop();
     assert_eq!(containerd.ctr(&["containers", "list", "-q"]), "", "every container is removed");
     drop(containerd);
     let directories = Directories::new(fs::canonicalize(data.join("runtime")).unwrap());
-    assert_eq!(leftovers::of(&directories), Vec::<String>::new());
+    assert_eq!(leftovers::list(&directories), Vec::<String>::new());
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-    let left: Vec<&str> = mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
-    assert!(left.is_empty(), "{left:#?}");
+    let leftover: Vec<&str> = mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
+    assert!(leftover.is_empty(), "{leftover:#?}");
 }

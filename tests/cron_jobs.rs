@@ -19,7 +19,7 @@ struct Host {
 impl Host {
     fn new(time: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let host = Host { clock_library: piecework_crash::faults::library(directory.path()).unwrap(), directory };
+        let host = Host { clock_library: piecework_crash::faults::build_library(directory.path()).unwrap(), directory };
         host.set_clock(time);
         host
     }

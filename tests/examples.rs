@@ -1,7 +1,5 @@
-//! Every example below `examples/` runs as its README says, with real kubectl and real containers. Each has a namespace of its own.
-//!
-//! In: manifests as they are in the repository. Out: what the examples promise: each item processed exactly once, names that work.
-//! Never: a copy of a manifest in here.
+//! Runs every example in `examples/` as its README describes, with real kubectl and containers.
+//! Manifests are read from the repository, and each example has its own namespace.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -49,13 +47,13 @@ fn apply_file(k: &Kubectl, example: &str, name: &str) {
     k.ok(&["apply", "-f", file(example, name).to_str().unwrap()]);
 }
 
-fn sorted(text: &str) -> Vec<String> {
+fn sorted_lines(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
     lines
 }
 
-/// Runs redis-cli in a Pod of its own, through the Service, and gives what it prints.
+/// Runs redis-cli against the Service in a new Pod and returns its output.
 fn redis(k: &Kubectl, pod: &str, command: &[&str]) -> String {
     let mut arguments = vec!["run", pod, "--image=redis", "--restart=Never", "--", "redis-cli", "-h", "redis"];
     arguments.extend_from_slice(command);
@@ -72,9 +70,9 @@ fn start_queue(k: &Kubectl, example: &str, list: &str) {
     assert_eq!(redis(k, "fill", &command).trim(), "8");
 }
 
-fn each_once(k: &Kubectl, list: &str) {
+fn assert_items_processed_once(k: &Kubectl, list: &str) {
     let done = redis(k, "ask", &["LRANGE", &format!("{list}:done"), "0", "-1"]);
-    assert_eq!(sorted(&done), ITEMS, "every item exactly once");
+    assert_eq!(sorted_lines(&done), ITEMS, "every item exactly once");
 }
 
 fn template_expansion(k: &Kubectl) {
@@ -86,7 +84,7 @@ fn template_expansion(k: &Kubectl) {
         k.wait("condition=complete", &format!("job/process-item-{item}"));
     }
     let logs = k.ok(&["logs", "-l", "jobgroup=jobexample"]);
-    assert_eq!(sorted(&logs), ["Processing item apple", "Processing item banana", "Processing item cherry"]);
+    assert_eq!(sorted_lines(&logs), ["Processing item apple", "Processing item banana", "Processing item cherry"]);
 }
 
 fn queue_pod_per_item(k: &Kubectl) {
@@ -94,7 +92,7 @@ fn queue_pod_per_item(k: &Kubectl) {
     apply_file(k, "queue-pod-per-item", "job.yaml");
     k.wait("condition=complete", "job/job-wq-1");
     assert_eq!(k.jsonpath(&["job", "job-wq-1"], "{.status.succeeded}"), "8");
-    each_once(k, "job1");
+    assert_items_processed_once(k, "job1");
 }
 
 fn queue_variable_pods(k: &Kubectl) {
@@ -103,7 +101,7 @@ fn queue_variable_pods(k: &Kubectl) {
     apply_file(k, "queue-variable-pods", "job.yaml");
     k.wait("condition=complete", "job/job-wq-2");
     assert_eq!(k.jsonpath(&["pods", "-l", "job-name=job-wq-2"], "{.items[*].status.phase}"), "Succeeded Succeeded");
-    each_once(k, "job2");
+    assert_items_processed_once(k, "job2");
 }
 
 fn static_assignment(k: &Kubectl) {

@@ -1,4 +1,5 @@
-//! Servers on etcd as processes: certificates, refusals, several servers of which the leading one is killed.
+//! Tests servers on etcd (TLS, connection errors, leader failover), store backup and migration, and
+//! standalone controllers.
 #![allow(clippy::unwrap_used)]
 
 #[path = "fixture/etcd_certificates.rs"]
@@ -18,12 +19,12 @@ use etcd_fixture::Etcd;
 use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, text};
 use piecework_harness::{host_test, main};
 
-fn store(etcd: &Etcd) -> String {
+fn store_flag(etcd: &Etcd) -> String {
     format!("--store=etcd={}", etcd.urls().join(","))
 }
 
 #[host_test]
-fn an_etcd_that_is_away_is_one_line() {
+fn unreachable_etcd_gives_one_line_error() {
     let directory = tempfile::tempdir().unwrap();
     let output = Command::new(PIECEWORK)
         .args(["server", "--no-agent", "--listen=127.0.0.1:0", "--store=etcd=http://127.0.0.1:1", "--data-dir"])
@@ -31,10 +32,10 @@ fn an_etcd_that_is_away_is_one_line() {
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
+    let message = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1));
-    assert_eq!(said.trim_end().lines().count(), 1, "{said}");
-    assert!(said.contains("http://127.0.0.1:1") && said.contains("refused"), "{said}");
+    assert_eq!(message.trim_end().lines().count(), 1, "{message}");
+    assert!(message.contains("http://127.0.0.1:1") && message.contains("refused"), "{message}");
 }
 
 #[host_test(Program("etcd"))]
@@ -42,46 +43,46 @@ fn etcd_with_client_certificates() {
     let directory = tempfile::tempdir().unwrap();
     let (tls, [ca, certificate, key]) = certificates(directory.path(), &["localhost", "127.0.0.1"]);
     let etcd = Etcd::start(1, Some(&tls));
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", &store(&etcd), &ca, &certificate, &key]);
+    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", &store_flag(&etcd), &ca, &certificate, &key]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.ok(&["create", "configmap", "c", "--from-literal=a=b"]);
     assert_eq!(kubectl.jsonpath(&["configmap", "c"], "{.data.a}"), "b");
     let output = Command::new(PIECEWORK)
-        .args(["server", "--no-agent", "--listen=127.0.0.1:0", &store(&etcd), &ca, "--data-dir"])
+        .args(["server", "--no-agent", "--listen=127.0.0.1:0", &store_flag(&etcd), &ca, "--data-dir"])
         .arg(directory.path().join("other"))
         .stdin(Stdio::null())
         .output()
         .unwrap();
-    assert!(!output.status.success(), "a server without a client certificate came in: {}", text(&output));
+    assert!(!output.status.success(), "a server without a client certificate was accepted: {}", text(&output));
 }
 
-/// Two servers, the leading one killed with -9 in the middle of a Job with real containers; a third one joins with a data directory of its
-/// own.
+/// Kills the leader of two servers during a Job with real containers. A third server then joins
+/// with an empty data directory.
 #[host_test(Root, Program("etcd"))]
-fn the_leading_server_is_killed_and_each_completion_counts_once() {
+fn completions_count_once_across_leader_failover() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(1, None);
-    let place = |name: &str| directory.path().join(name);
-    // Without an agent: the first server leads before anything can run.
-    let mut first = Server::start_in(&place("first"), &["--no-agent", &store(&etcd)]);
+    let path = |name: &str| directory.path().join(name);
+    // The first server has no agent, so it becomes leader before any Pod can run.
+    let mut first = Server::start_in(&path("first"), &["--no-agent", &store_flag(&etcd)]);
     let kubectl = Kubectl::new(&newest_kubectl(), &first, "default");
     kubectl.apply(&job("many", "  completions: 30\n  parallelism: 5\n  completionMode: Indexed\n", "Never", "exit 0"));
     kubectl.wait("jsonpath={.status.active}=5", "job/many");
     let token = kubectl.ok(&["create", "token", "default"]);
 
-    import_busybox(&place("second"));
-    let second = Server::start_in(&place("second"), &["--node-name=second", &store(&etcd)]);
+    import_busybox(&path("second"));
+    let second = Server::start_in(&path("second"), &["--node-name=second", &store_flag(&etcd)]);
     let other = Kubectl::new(&newest_kubectl(), &second, "default");
     let seen = other.watch_until(&["job", "--field-selector=metadata.name=many"], "{.status.succeeded}", |line| {
         line.parse::<u32>().is_ok_and(|count| count >= 5)
     });
     assert!(seen.is_some());
     first.kill();
-    let killed = tokio::time::Instant::now();
+    let killed_at = tokio::time::Instant::now();
     let lease = ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
-    let taken = other.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
-    println!("fail-over after {:.1} s", killed.elapsed().as_secs_f64());
-    assert!(taken.is_some());
+    let transition = other.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
+    println!("fail-over after {:.1} s", killed_at.elapsed().as_secs_f64());
+    assert!(transition.is_some());
     other.wait("condition=complete", "job/many");
 
     assert_eq!(other.jsonpath(&["job", "many"], "{.status.succeeded} {.status.failed} {.status.completedIndexes}"), "30  0-29");
@@ -89,14 +90,15 @@ fn the_leading_server_is_killed_and_each_completion_counts_once() {
     let pods = other.jsonpath(&["pods", "-l", "job-name=many"], "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}");
     assert_eq!(pods.lines().collect::<Vec<_>>(), vec!["Succeeded"; 30]);
 
-    // One authority: what the dead server signed, the living one believes; and who comes later joins it.
+    // All servers share their keys: the killed server's token stays valid, and a new server gets
+    // the same CA.
     let whoami = Command::new("curl")
         .args(["--silent", "--insecure", "--write-out", "%{http_code}", "--output", "/dev/null", "--header"])
         .args([&format!("Authorization: Bearer {}", token.trim()), &format!("{}/api", second.url)])
         .output()
         .unwrap();
     assert_eq!(String::from_utf8(whoami.stdout).unwrap(), "200");
-    let third = Server::start_in(&place("third"), &["--no-agent", &store(&etcd)]);
+    let third = Server::start_in(&path("third"), &["--no-agent", &store_flag(&etcd)]);
     let ca = |server: &Server| fs::read_to_string(server.data.join("pki/pki/ca.crt")).unwrap();
     assert_eq!(ca(&third), ca(&second));
     let late = Kubectl::new(&newest_kubectl(), &third, "default");
@@ -111,23 +113,24 @@ fn run(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Backup of a running server and restore; then to etcd and back. Resource versions only rise, and old credentials stay good.
+/// Backs up a running server, restores it, then copies the store to etcd and back. Resource
+/// versions keep increasing and credentials stay valid.
 #[host_test(Program("etcd"))]
-fn state_is_kept_and_moved() {
+fn backup_restore_and_copy_preserve_state() {
     let directory = tempfile::tempdir().unwrap();
-    let place = |name: &str| directory.path().join(name).display().to_string();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let mut server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let version =
         |kubectl: &Kubectl, name: &str| kubectl.jsonpath(&["configmap", name], "{.metadata.resourceVersion}").parse::<u64>().unwrap();
     kubectl.ok(&["create", "configmap", "kept", "--from-literal=a=b"]);
-    run(&["store", "backup", &place("backup"), "--data-dir", &place("data")]);
+    run(&["store", "backup", &path("backup"), "--data-dir", &path("data")]);
     kubectl.ok(&["create", "configmap", "later"]);
     let newest = version(&kubectl, "later");
     let token = kubectl.ok(&["create", "token", "default"]);
     server.stop();
 
-    run(&["store", "restore", &place("backup"), "--data-dir", &place("restored")]);
+    run(&["store", "restore", &path("backup"), "--data-dir", &path("restored")]);
     let mut server = Server::start_in(&directory.path().join("restored"), &["--no-agent"]);
     let restored = Kubectl::new(&newest_kubectl(), &server, "default");
     assert!(restored.fails(&["get", "configmap", "later"]).contains("NotFound"));
@@ -135,19 +138,19 @@ fn state_is_kept_and_moved() {
     assert!(version(&restored, "after") > newest);
     let newest = version(&restored, "after");
     server.stop();
-    // Agents that knew the first restoration must not wait for revisions that they have seen.
-    let said = run(&["store", "restore", &place("backup"), "--data-dir", &place("again")]);
-    assert!(said.split([' ', ';']).filter_map(|word| word.parse::<u64>().ok()).any(|revision| revision > newest), "{said}");
+    // A second restore must not reuse revisions that agents saw after the first.
+    let message = run(&["store", "restore", &path("backup"), "--data-dir", &path("again")]);
+    assert!(message.split([' ', ';']).filter_map(|word| word.parse::<u64>().ok()).any(|revision| revision > newest), "{message}");
 
     let etcd = Etcd::start(1, None);
     let target = format!("etcd={}", etcd.urls()[0]);
-    let said = run(&["store", "copy", "--from", &format!("embedded:{}", place("restored")), "--to", &target]);
-    assert!(said.contains("copied and verified"), "{said}");
-    let mut server = Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store(&etcd)]);
+    let message = run(&["store", "copy", "--from", &format!("embedded:{}", path("restored")), "--to", &target]);
+    assert!(message.contains("copied and verified"), "{message}");
+    let mut server = Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store_flag(&etcd)]);
     let moved = Kubectl::new(&newest_kubectl(), &server, "default");
     assert_eq!(moved.jsonpath(&["configmap", "kept"], "{.data.a}"), "b");
     assert!(version(&moved, "kept") > newest);
-    // Signed by the first server's key, which came along through the backup and the copy.
+    // The token's signing key was carried through the backup and the copy.
     let status = Command::new("curl")
         .args(["--silent", "--insecure", "--write-out", "%{http_code}", "--output", "/dev/null", "--header"])
         .args([&format!("Authorization: Bearer {}", token.trim()), &format!("{}/api", server.url)])
@@ -157,37 +160,38 @@ fn state_is_kept_and_moved() {
     moved.ok(&["create", "configmap", "last"]);
     let newest = version(&moved, "last");
     server.stop();
-    // The store that a server has left behind is of no use.
-    Server::start_in(&directory.path().join("restored"), &["--no-agent", &store(&etcd)]).stop();
-    for command in [&["store", "backup", &place("old")][..], &["server", "--no-agent"]] {
-        let refused = Command::new(PIECEWORK).args(command).args(["--data-dir", &place("restored")]).output().unwrap();
-        assert!(!refused.status.success() && text(&refused).contains("has gone on with etcd"), "{}", text(&refused));
+    // After a move to etcd, the stale embedded store is rejected.
+    Server::start_in(&directory.path().join("restored"), &["--no-agent", &store_flag(&etcd)]).stop();
+    for command in [&["store", "backup", &path("old")][..], &["server", "--no-agent"]] {
+        let rejection = Command::new(PIECEWORK).args(command).args(["--data-dir", &path("restored")]).output().unwrap();
+        assert!(!rejection.status.success() && text(&rejection).contains("has switched to etcd"), "{}", text(&rejection));
     }
-    run(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", place("back"))]);
+    run(&["store", "copy", "--from", &target, "--to", &format!("embedded:{}", path("back"))]);
     let server = Server::start_in(&directory.path().join("back"), &["--no-agent"]);
     let back = Kubectl::new(&newest_kubectl(), &server, "default");
     assert!(version(&back, "last") > newest);
-    let refused = Command::new(PIECEWORK)
-        .args(["store", "copy", "--from", &format!("embedded:{}", place("data")), "--to", &target])
+    let rejection = Command::new(PIECEWORK)
+        .args(["store", "copy", "--from", &format!("embedded:{}", path("data")), "--to", &target])
         .output()
         .unwrap();
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert!(!refused.status.success() && said.contains("not empty") && said.trim_end().lines().count() == 1, "{said}");
+    let message = String::from_utf8(rejection.stderr).unwrap();
+    assert!(!rejection.status.success() && message.contains("not empty") && message.trim_end().lines().count() == 1, "{message}");
 }
 
-/// `piecework controllers` against a server without controllers, as a ServiceAccount with nothing but the rights of deploy/kubernetes.
+/// Runs `piecework controllers` against a server without controllers, with only the permissions
+/// granted by deploy/kubernetes.
 #[host_test(Root)]
-fn controllers_for_a_foreign_server_need_no_more_than_their_role() {
+fn standalone_controllers_need_only_their_rbac_role() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     import_busybox(&data);
-    // Pods name their node: there is no scheduler either.
+    // There is no scheduler either, so Pods set `nodeName`.
     let server = Server::start_in(&data, &["--no-controllers", "--node-name=here"]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let rbac = fixture::repository().join("deploy/kubernetes/rbac.yaml");
     kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
-    let built = kubectl.ok(&["kustomize", fixture::repository().join("deploy/kubernetes").to_str().unwrap()]);
-    assert!(built.contains("kind: Deployment"), "{built}");
+    let manifests = kubectl.ok(&["kustomize", fixture::repository().join("deploy/kubernetes").to_str().unwrap()]);
+    assert!(manifests.contains("kind: Deployment"), "{manifests}");
     let token = kubectl.ok(&["create", "token", "piecework-controllers", "-n", "piecework-system"]);
     let ca = kubectl.ok(&["config", "view", "--raw", "-o", "jsonpath={.clusters[0].cluster.certificate-authority-data}"]);
     let kubeconfig = directory.path().join("controllers");

@@ -1,6 +1,6 @@
-//! Worked cases of Jobs (spec/jobs.md, appendix C) with real containers.
+//! The worked Job cases of spec/jobs.md, appendix C, with real containers.
 //!
-//! Containers and test agree through a directory of the machine that they share: nothing waits for a time.
+//! Tests synchronize with containers through a shared host directory instead of sleeping.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -10,31 +10,31 @@ use std::{fs, path::Path};
 use fixture::{
     Kubectl, Server, import_busybox, job, newest_kubectl,
     objects::{conditions, object, pods, terminated, time},
-    sharing, suite, text,
+    with_host_path, suite, text,
 };
 use jiff::SignedDuration;
 use serde_json::Value;
 
-/// A namespace of its own, and a directory that containers have as `/shared`.
+/// A check receives a kubectl in its own namespace and a directory to mount at `/shared`.
 type Check = fn(&Kubectl, &Path);
 
 const CHECKS: &[(&str, Check)] = &[
     ("retries wait 10 then 20 seconds", retries_wait_10_then_20_seconds),
-    ("a work queue starts none after a success", a_work_queue_starts_none_after_a_success),
-    ("each index has retries of its own", each_index_has_retries_of_its_own),
-    ("too many failed indexes end the job", too_many_failed_indexes_end_the_job),
-    ("policy failed replaces after the end", policy_failed_replaces_after_the_end),
-    ("policy terminating or failed replaces at once", policy_terminating_or_failed_replaces_at_once),
+    ("work queue starts no pods after a success", work_queue_starts_no_pods_after_a_success),
+    ("backoff limit applies per index", backoff_limit_applies_per_index),
+    ("max failed indexes fails the job", max_failed_indexes_fails_the_job),
+    ("policy failed replaces after termination", policy_failed_replaces_after_termination),
+    ("policy terminating or failed replaces immediately", policy_terminating_or_failed_replaces_immediately),
     ("a resumed job keeps its failures", a_resumed_job_keeps_its_failures),
     ("pods are adopted and released", pods_are_adopted_and_released),
     ("an ignored disruption does not count", an_ignored_disruption_does_not_count),
     ("a disruption counts without a rule", a_disruption_counts_without_a_rule),
-    ("a job of another manager is left alone", a_job_of_another_manager_is_left_alone),
-    ("an index that was cut off runs again", an_index_that_was_cut_off_runs_again),
+    ("externally managed job is not reconciled", externally_managed_job_is_not_reconciled),
+    ("index reruns after scaling down and up", index_reruns_after_scaling_down_and_up),
     ("deleting finished pods changes no count", deleting_finished_pods_changes_no_count),
-    ("one job makes up for two hours", one_job_makes_up_for_two_hours),
-    ("quota refuses and frees", quota),
-    ("metrics by their names", metrics),
+    ("missed schedules create one job", missed_schedules_create_one_job),
+    ("quota limits pod creation", quota),
+    ("exposes upstream metric names", metrics),
 ];
 
 fn main() {
@@ -45,8 +45,8 @@ fn main() {
     suite::run(|_| Server::start(), checks);
 }
 
-/// The same Job with a back-off of half a second.
-fn impatient(manifest: &str) -> String {
+/// Sets a Job's backoff to half a second.
+fn with_short_backoff(manifest: &str) -> String {
     let annotations = "  annotations: {piecework.dev/backoff-base: 500ms, piecework.dev/backoff-cap: 500ms}\nspec:\n";
     manifest.replacen("spec:\n", annotations, 1)
 }
@@ -59,8 +59,8 @@ fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
 }
 
-/// (active, succeeded, failed, terminating)
-fn numbers(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
+/// Returns a Job's (active, succeeded, failed, terminating) counts.
+fn pod_counts(k: &Kubectl, job: &str) -> (i64, i64, i64, i64) {
     let status = &object(k, &["job", job])["status"];
     (number(&status["active"]), number(&status["succeeded"]), number(&status["failed"]), number(&status["terminating"]))
 }
@@ -75,45 +75,45 @@ fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
         next.duration_since(end).as_secs()
     };
     assert_eq!(pods.len(), 3);
-    // Times are whole seconds. The next steps would be 40 s and 80 s.
+    // Timestamps have one-second resolution. The next delays would be 40 s and 80 s.
     assert!((9..20).contains(&gap(0)) && (19..40).contains(&gap(1)), "{} {}", gap(0), gap(1));
     assert_eq!(
         conditions(k, "bad"),
         [("FailureTarget".into(), "BackoffLimitExceeded".into()), ("Failed".into(), "BackoffLimitExceeded".into())]
     );
-    assert_eq!(numbers(k, "bad"), (0, 0, 3, 0));
+    assert_eq!(pod_counts(k, "bad"), (0, 0, 3, 0));
     assert!(object(k, &["job", "bad"])["status"]["completionTime"].is_null());
     assert!(pods.iter().all(|pod| pod["status"]["phase"] == "Failed" && pod["metadata"]["finalizers"].is_null()));
     assert!(pods.iter().all(|pod| terminated(pod)["exitCode"] == 3));
 }
 
 /// Worked case 3.
-fn a_work_queue_starts_none_after_a_success(k: &Kubectl, shared: &Path) {
+fn work_queue_starts_no_pods_after_a_success(k: &Kubectl, shared: &Path) {
     let script = "mkdir /shared/first && exit 0; until test -e /shared/go; do sleep 0.1; done; ! mkdir /shared/second";
-    k.apply(&sharing(shared, "/shared", &job("queue", "  parallelism: 4\n  backoffLimit: 1\n", "Never", script)));
+    k.apply(&with_host_path(shared, "/shared", &job("queue", "  parallelism: 4\n  backoffLimit: 1\n", "Never", script)));
     k.wait("jsonpath={.status.succeeded}=1", "job/queue");
     k.wait("jsonpath={.status.ready}=3", "job/queue");
-    assert_eq!(numbers(k, "queue"), (3, 1, 0, 0));
+    assert_eq!(pod_counts(k, "queue"), (3, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/queue");
-    assert_eq!(numbers(k, "queue"), (0, 3, 1, 0));
-    assert_eq!(pods(k, "queue").len(), 4, "none was started after the first success, none was deleted");
+    assert_eq!(pod_counts(k, "queue"), (0, 3, 1, 0));
+    assert_eq!(pods(k, "queue").len(), 4, "no Pod is created or deleted after the first success");
 }
 
 /// Worked case 5.
-fn each_index_has_retries_of_its_own(k: &Kubectl, _: &Path) {
+fn backoff_limit_applies_per_index(k: &Kubectl, _: &Path) {
     let spec = "  completions: 6\n  parallelism: 6\n  completionMode: Indexed\n  backoffLimitPerIndex: 2\n";
     let script = "echo $JOB_COMPLETION_INDEX $(hostname); case $JOB_COMPLETION_INDEX in 0|3) exit 1;; esac";
-    k.apply(&impatient(&job("indexed", spec, "Never", script)));
+    k.apply(&with_short_backoff(&job("indexed", spec, "Never", script)));
     k.wait("condition=failed", "job/indexed");
     let status = object(k, &["job", "indexed"])["status"].clone();
     assert_eq!((&status["completedIndexes"], &status["failedIndexes"]), (&Value::from("1,2,4,5"), &Value::from("0,3")));
-    assert_eq!(numbers(k, "indexed"), (0, 4, 6, 0));
+    assert_eq!(pod_counts(k, "indexed"), (0, 4, 6, 0));
     assert_eq!(conditions(k, "indexed")[1], ("Failed".into(), "FailedIndexes".into()));
-    let mut of_zero = object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"].as_array().unwrap().clone();
-    of_zero.sort_by_key(|pod| terminated(pod)["startedAt"].as_str().unwrap().to_owned());
+    let mut index_zero_pods = object(k, &["pods", "-l", "batch.kubernetes.io/job-completion-index=0"])["items"].as_array().unwrap().clone();
+    index_zero_pods.sort_by_key(|pod| terminated(pod)["startedAt"].as_str().unwrap().to_owned());
     let mut counts: Vec<&str> =
-        of_zero.iter().map(|pod| pod["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"].as_str().unwrap()).collect();
+        index_zero_pods.iter().map(|pod| pod["metadata"]["annotations"]["batch.kubernetes.io/job-index-failure-count"].as_str().unwrap()).collect();
     // Two starts may share a second.
     counts.sort_unstable();
     assert_eq!(counts, ["0", "1", "2"]);
@@ -121,21 +121,22 @@ fn each_index_has_retries_of_its_own(k: &Kubectl, _: &Path) {
 }
 
 /// Worked case 6.
-fn too_many_failed_indexes_end_the_job(k: &Kubectl, _: &Path) {
+fn max_failed_indexes_fails_the_job(k: &Kubectl, _: &Path) {
     let spec = "  completions: 8\n  parallelism: 1\n  completionMode: Indexed\n  backoffLimitPerIndex: 0\n  maxFailedIndexes: 1\n";
     k.apply(&job("strict", spec, "Never", "exit 1"));
     k.wait("condition=failed", "job/strict");
     assert_eq!(pods(k, "strict").len(), 2);
     assert_eq!(object(k, &["job", "strict"])["status"]["failedIndexes"], "0,1");
-    assert_eq!(numbers(k, "strict"), (0, 0, 2, 0));
+    assert_eq!(pod_counts(k, "strict"), (0, 0, 2, 0));
     assert_eq!(conditions(k, "strict")[1], ("Failed".into(), "MaxFailedIndexesExceeded".into()));
 }
 
-/// A Job whose Pod, asked to stop, fails once the test lets it; its name.
-fn reluctant(k: &Kubectl, shared: &Path, policy: &str) -> String {
+/// Creates a Job and deletes its Pod, which keeps terminating until `go` exists and then fails.
+/// Returns the Pod's name.
+fn start_terminating_pod(k: &Kubectl, shared: &Path, policy: &str) -> String {
     let script = "trap 'until test -e /shared/go; do sleep 0.1; done; exit 1' TERM; while :; do sleep 1 & wait $!; done";
     let manifest = job("slow", &format!("  podReplacementPolicy: {policy}\n"), "Never", script);
-    k.apply(&sharing(shared, "/shared", &manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 100")));
+    k.apply(&with_host_path(shared, "/shared", &manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 100")));
     k.wait("jsonpath={.status.ready}=1", "job/slow");
     let pod = name(&pods(k, "slow")[0]);
     k.ok(&["delete", "pod", &pod, "--wait=false"]);
@@ -144,32 +145,32 @@ fn reluctant(k: &Kubectl, shared: &Path, policy: &str) -> String {
 }
 
 /// Worked case 9.
-fn policy_failed_replaces_after_the_end(k: &Kubectl, shared: &Path) {
-    let first = reluctant(k, shared, "Failed");
-    assert_eq!(numbers(k, "slow"), (0, 0, 0, 1));
-    assert_eq!(pods(k, "slow").len(), 1, "none takes its place yet");
+fn policy_failed_replaces_after_termination(k: &Kubectl, shared: &Path) {
+    let first = start_terminating_pod(k, shared, "Failed");
+    assert_eq!(pod_counts(k, "slow"), (0, 0, 0, 1));
+    assert_eq!(pods(k, "slow").len(), 1, "the Pod must not be replaced yet");
     fs::write(shared.join("go"), "").unwrap();
     k.wait("jsonpath={.status.failed}=1", "job/slow");
     k.wait("jsonpath={.status.ready}=1", "job/slow");
-    assert_eq!(numbers(k, "slow"), (1, 0, 1, 0));
-    let now: Vec<String> = pods(k, "slow").iter().map(name).filter(|pod| *pod != first).collect();
-    assert_eq!(now.len(), 1);
-    // With its Pods: they look for the file until they end.
+    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 0));
+    let replacements: Vec<String> = pods(k, "slow").iter().map(name).filter(|pod| *pod != first).collect();
+    assert_eq!(replacements.len(), 1);
+    // Wait for the Pods, which need the shared directory to exit.
     k.ok(&["delete", "job", "slow", "--cascade=foreground"]);
 }
 
 /// Worked case 9.
-fn policy_terminating_or_failed_replaces_at_once(k: &Kubectl, shared: &Path) {
-    let first = reluctant(k, shared, "TerminatingOrFailed");
-    // While the first one is still on its way out.
+fn policy_terminating_or_failed_replaces_immediately(k: &Kubectl, shared: &Path) {
+    let first = start_terminating_pod(k, shared, "TerminatingOrFailed");
+    // The replacement starts while the first Pod is still terminating.
     k.wait("jsonpath={.status.failed}=1", "job/slow");
     k.wait("jsonpath={.status.ready}=1", "job/slow");
-    assert_eq!(numbers(k, "slow"), (1, 0, 1, 1));
+    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 1));
     assert!(pods(k, "slow").iter().map(name).any(|pod| pod == first));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("jsonpath={.status.terminating}=0", "job/slow");
-    assert_eq!(numbers(k, "slow"), (1, 0, 1, 0), "its end is not counted again");
-    // With its Pods: they look for the file until they end.
+    assert_eq!(pod_counts(k, "slow"), (1, 0, 1, 0), "the Pod must not be counted twice");
+    // Wait for the Pods, which need the shared directory to exit.
     k.ok(&["delete", "job", "slow", "--cascade=foreground"]);
 }
 
@@ -177,20 +178,20 @@ fn policy_terminating_or_failed_replaces_at_once(k: &Kubectl, shared: &Path) {
 fn a_resumed_job_keeps_its_failures(k: &Kubectl, shared: &Path) {
     let spec = "  parallelism: 3\n  completions: 6\n  activeDeadlineSeconds: 1000\n";
     let script = "mkdir /shared/first && exit 1; exec sleep 1000";
-    k.apply(&sharing(shared, "/shared", &impatient(&job("held", spec, "Never", script))));
+    k.apply(&with_host_path(shared, "/shared", &with_short_backoff(&job("held", spec, "Never", script))));
     k.wait("jsonpath={.status.failed}=1", "job/held");
     k.wait("jsonpath={.status.ready}=3", "job/held");
-    let begun = object(k, &["job", "held"])["status"]["startTime"].clone();
+    let start_time = object(k, &["job", "held"])["status"]["startTime"].clone();
     k.ok(&["patch", "job", "held", "-p", r#"{"spec":{"suspend":true}}"#]);
     k.wait("jsonpath={.status.conditions[?(@.type==\"Suspended\")].status}=True", "job/held");
     k.wait("jsonpath={.status.terminating}=0", "job/held");
-    assert_eq!(numbers(k, "held"), (0, 0, 1, 0));
+    assert_eq!(pod_counts(k, "held"), (0, 0, 1, 0));
     assert!(object(k, &["job", "held"])["status"]["startTime"].is_null());
     k.ok(&["patch", "job", "held", "-p", r#"{"spec":{"suspend":false}}"#]);
     k.wait("jsonpath={.status.ready}=3", "job/held");
-    assert_eq!(numbers(k, "held"), (3, 0, 1, 0));
+    assert_eq!(pod_counts(k, "held"), (3, 0, 1, 0));
     let status = object(k, &["job", "held"])["status"].clone();
-    assert!(time(&status["startTime"]) >= time(&begun), "{status}");
+    assert!(time(&status["startTime"]) >= time(&start_time), "{status}");
     let condition = &status["conditions"][0];
     assert_eq!((&condition["status"], &condition["reason"]), (&Value::from("False"), &Value::from("JobResumed")));
     for reason in ["Suspended", "Resumed"] {
@@ -211,16 +212,16 @@ fn pods_are_adopted_and_released(k: &Kubectl, _: &Path) {
         &format!("pod/{first}"),
     );
     assert_eq!(pods(k, "keeper").len(), 1);
-    let without = ["controller-uid-", "batch.kubernetes.io/controller-uid-", "job-name-", "batch.kubernetes.io/job-name-"];
-    k.ok(&[&["label", "pod", &first][..], &without].concat());
-    let of_first = ["pods", &format!("--field-selector=metadata.name={first}")];
+    let label_removals = ["controller-uid-", "batch.kubernetes.io/controller-uid-", "job-name-", "batch.kubernetes.io/job-name-"];
+    k.ok(&[&["label", "pod", &first][..], &label_removals].concat());
+    let selector = ["pods", &format!("--field-selector=metadata.name={first}")];
     let owners = "{range .metadata.ownerReferences[*]}{.kind}{end}|{.metadata.finalizers}";
-    assert_eq!(k.watch_until(&of_first, owners, |line| line == "|").as_deref(), Some("|"));
+    assert_eq!(k.watch_until(&selector, owners, |line| line == "|").as_deref(), Some("|"));
     k.wait("jsonpath={.status.ready}=1", "job/keeper");
-    let now = pods(k, "keeper");
-    assert!(now.len() == 1 && name(&now[0]) != first, "another one takes its place");
+    let replacements = pods(k, "keeper");
+    assert!(replacements.len() == 1 && name(&replacements[0]) != first, "the released Pod is replaced");
     let released = object(k, &["pod", &first]);
-    assert!(released["status"]["phase"] == "Running" && released["metadata"]["deletionTimestamp"].is_null(), "it keeps running");
+    assert!(released["status"]["phase"] == "Running" && released["metadata"]["deletionTimestamp"].is_null(), "the released Pod keeps running");
     k.ok(&["delete", "pod", &first]);
     k.ok(&["delete", "job", "keeper"]);
 }
@@ -235,31 +236,31 @@ fn disrupt(k: &Kubectl, job: &str) {
     k.ok(&["delete", "pod", &pod]);
 }
 
-const FIRST_ONE_STAYS: &str = "mkdir /shared/first && exec sleep 1000; exit 0";
+const FIRST_POD_BLOCKS: &str = "mkdir /shared/first && exec sleep 1000; exit 0";
 
 /// Worked case 13.
 fn an_ignored_disruption_does_not_count(k: &Kubectl, shared: &Path) {
     let rule = "  podFailurePolicy:\n    rules:\n    - {action: Ignore, onPodConditions: [{type: DisruptionTarget}]}\n";
-    let manifest = job("patient", &format!("  backoffLimit: 0\n{rule}"), "Never", FIRST_ONE_STAYS);
-    k.apply(&sharing(shared, "/shared", &impatient(&manifest)));
+    let manifest = job("patient", &format!("  backoffLimit: 0\n{rule}"), "Never", FIRST_POD_BLOCKS);
+    k.apply(&with_host_path(shared, "/shared", &with_short_backoff(&manifest)));
     disrupt(k, "patient");
     k.wait("condition=complete", "job/patient");
-    assert_eq!(numbers(k, "patient"), (0, 1, 0, 0));
+    assert_eq!(pod_counts(k, "patient"), (0, 1, 0, 0));
 }
 
 /// Worked case 13.
 fn a_disruption_counts_without_a_rule(k: &Kubectl, shared: &Path) {
-    k.apply(&sharing(shared, "/shared", &job("touchy", "  backoffLimit: 0\n", "Never", FIRST_ONE_STAYS)));
+    k.apply(&with_host_path(shared, "/shared", &job("touchy", "  backoffLimit: 0\n", "Never", FIRST_POD_BLOCKS)));
     disrupt(k, "touchy");
     k.wait("condition=failed", "job/touchy");
-    assert_eq!(numbers(k, "touchy"), (0, 0, 1, 0));
+    assert_eq!(pod_counts(k, "touchy"), (0, 0, 1, 0));
     assert_eq!(conditions(k, "touchy")[1], ("Failed".into(), "BackoffLimitExceeded".into()));
 }
 
 /// Worked case 14.
-fn a_job_of_another_manager_is_left_alone(k: &Kubectl, _: &Path) {
+fn externally_managed_job_is_not_reconciled(k: &Kubectl, _: &Path) {
     k.apply(&job("theirs", "  managedBy: example.com/elsewhere\n  activeDeadlineSeconds: 1\n", "Never", "true"));
-    // A Job of our own that came later has its Pods and its deadline meanwhile.
+    // Once a later Job has hit a longer deadline, the controller has had time to act on the first.
     k.apply(&job("ours", "  activeDeadlineSeconds: 2\n", "Never", "exec sleep 1000"));
     k.wait("condition=failed", "job/ours");
     assert!(pods(k, "theirs").is_empty());
@@ -268,35 +269,35 @@ fn a_job_of_another_manager_is_left_alone(k: &Kubectl, _: &Path) {
 }
 
 /// Worked case 15.
-fn an_index_that_was_cut_off_runs_again(k: &Kubectl, _: &Path) {
+fn index_reruns_after_scaling_down_and_up(k: &Kubectl, _: &Path) {
     let script = "case $JOB_COMPLETION_INDEX in 0|4) exit 0;; *) exec sleep 1000;; esac";
     k.apply(&job("elastic", "  completions: 5\n  parallelism: 5\n  completionMode: Indexed\n", "Never", script));
     k.wait("jsonpath={.status.completedIndexes}=0,4", "job/elastic");
-    let of_four =
+    let count_index_four_pods =
         || object(k, &["pods", "-l", "job-name=elastic,batch.kubernetes.io/job-completion-index=4"])["items"].as_array().unwrap().len();
-    assert_eq!(of_four(), 1);
+    assert_eq!(count_index_four_pods(), 1);
     let resize =
         |size: u32| k.ok(&["patch", "job", "elastic", "-p", &format!(r#"{{"spec":{{"completions":{size},"parallelism":{size}}}}}"#)]);
-    let refused = k.fails(&["patch", "job", "elastic", "-p", r#"{"spec":{"completions":3}}"#]);
-    assert!(refused.contains("spec.completions"), "{refused}");
+    let rejection = k.fails(&["patch", "job", "elastic", "-p", r#"{"spec":{"completions":3}}"#]);
+    assert!(rejection.contains("spec.completions"), "{rejection}");
     resize(3);
     k.wait("jsonpath={.status.completedIndexes} {.status.terminating}=0 0", "job/elastic");
-    assert_eq!(numbers(k, "elastic"), (2, 1, 0, 0));
+    assert_eq!(pod_counts(k, "elastic"), (2, 1, 0, 0));
     resize(5);
     k.wait("jsonpath={.status.completedIndexes} {.status.ready}=0,4 3", "job/elastic");
-    assert_eq!(numbers(k, "elastic"), (3, 2, 0, 0));
-    assert_eq!(of_four(), 2, "index 4 ran again");
+    assert_eq!(pod_counts(k, "elastic"), (3, 2, 0, 0));
+    assert_eq!(count_index_four_pods(), 2, "index 4 ran again");
     k.ok(&["delete", "job", "elastic"]);
 }
 
 /// Worked case 16.
 fn deleting_finished_pods_changes_no_count(k: &Kubectl, shared: &Path) {
     let script = "mkdir /shared/first && exit 0; until test -e /shared/go; do sleep 0.1; done";
-    k.apply(&sharing(shared, "/shared", &job("tidy", "  completions: 2\n", "Never", script)));
+    k.apply(&with_host_path(shared, "/shared", &job("tidy", "  completions: 2\n", "Never", script)));
     k.wait("jsonpath={.status.succeeded} {.status.ready}=1 1", "job/tidy");
     let first = pods(k, "tidy").iter().find(|pod| pod["status"]["phase"] == "Succeeded").map(name).unwrap();
     k.ok(&["delete", "pod", &first]);
-    assert_eq!(numbers(k, "tidy"), (1, 1, 0, 0));
+    assert_eq!(pod_counts(k, "tidy"), (1, 1, 0, 0));
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/tidy");
     let before = object(k, &["job", "tidy"])["status"].clone();
@@ -305,15 +306,15 @@ fn deleting_finished_pods_changes_no_count(k: &Kubectl, shared: &Path) {
     assert_eq!(object(k, &["job", "tidy"])["status"], before);
 }
 
-/// Worked case 18: a server without controllers, and then with them. That two hours went by is written where the controller reads it: the
-/// time of the last run.
-fn one_job_makes_up_for_two_hours(_: &Kubectl, shared: &Path) {
+/// Worked case 18. Backdates `lastScheduleTime` by two hours on a server without controllers, then
+/// restarts it with controllers.
+fn missed_schedules_create_one_job(_: &Kubectl, shared: &Path) {
     let data = shared.join("data");
     import_busybox(&data);
     let mut server = Server::start_in(&data, &["--no-controllers"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     let now = time(&object(&k, &["namespace", "default"])["metadata"]["creationTimestamp"]);
-    // Every five minutes, the last time two minutes ago: none comes due while the test runs.
+    // Every five minutes, most recently two minutes ago, so no run becomes due during the test.
     let latest = now.as_second().div_euclid(60) - 2;
     let schedule = format!("--schedule={}-59/5 * * * *", latest.rem_euclid(5));
     k.ok(&["create", "cronjob", "late", "--image=busybox", &schedule, "--", "true"]);
@@ -328,34 +329,34 @@ fn one_job_makes_up_for_two_hours(_: &Kubectl, shared: &Path) {
     k.wait("jsonpath={.status.lastSuccessfulTime}", "cronjob/late");
     let last = time(&object(&k, &["cronjob", "late"])["status"]["lastScheduleTime"]);
     assert_eq!(last.as_second(), latest * 60);
-    assert_eq!(object(&k, &["jobs"])["items"].as_array().unwrap().len(), 1, "one Job makes up for all");
+    assert_eq!(object(&k, &["jobs"])["items"].as_array().unwrap().len(), 1, "one Job covers all missed schedules");
     server.stop();
 }
 
-/// The page: there may be fewer Pods than requested when the controller fails to create them for lack of `ResourceQuota`.
+/// From the Jobs page: a `ResourceQuota` can leave a Job with fewer Pods than requested.
 fn quota(k: &Kubectl, shared: &Path) {
     k.ok(&["create", "quota", "few", "--hard=pods=2"]);
     let script = "until test -e /shared/go; do sleep 0.1; done";
-    k.apply(&sharing(shared, "/shared", &job("wide", "  parallelism: 5\n  completions: 5\n", "Never", script)));
+    k.apply(&with_host_path(shared, "/shared", &job("wide", "  parallelism: 5\n  completions: 5\n", "Never", script)));
     k.wait("jsonpath={.status.ready}=2", "job/wide");
-    let refused = k.watch_until(&["events"], "{.reason}: {.message}", |line| line.starts_with("FailedCreate"));
-    let refused = refused.unwrap();
+    let rejection = k.watch_until(&["events"], "{.reason}: {.message}", |line| line.starts_with("FailedCreate"));
+    let rejection = rejection.unwrap();
     let expected = "FailedCreate: Error creating: pods \"wide-";
-    assert!(refused.starts_with(expected) && refused.contains("exceeded quota: few, requested: pods=1"), "{refused}");
+    assert!(rejection.starts_with(expected) && rejection.contains("exceeded quota: few, requested: pods=1"), "{rejection}");
     assert_eq!(pods(k, "wide").len(), 2);
-    let refused = k.output(&["run", "more", "--image=busybox"]);
-    assert!(text(&refused).contains("exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2"), "{}", text(&refused));
-    // Pods that have ended give their places back.
+    let rejection = k.output(&["run", "more", "--image=busybox"]);
+    assert!(text(&rejection).contains("exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2"), "{}", text(&rejection));
+    // Finished Pods release their quota.
     fs::write(shared.join("go"), "").unwrap();
     k.wait("condition=complete", "job/wide");
-    assert_eq!(numbers(k, "wide"), (0, 5, 0, 0));
+    assert_eq!(pod_counts(k, "wide"), (0, 5, 0, 0));
 }
 
 fn metrics(k: &Kubectl, _: &Path) {
     k.apply(&job("counted", "  completions: 2\n", "Never", "true"));
-    // Told after the last status write was answered, and so counted.
+    // This Event is emitted after the final status write, so the metrics are up to date.
     assert!(k.watch_until(&["events"], "{.reason}", |line| line == "Completed").is_some());
-    let shown = k.ok(&["get", "--raw", "/metrics"]);
+    let exposition = k.ok(&["get", "--raw", "/metrics"]);
     for (name, kind) in [
         ("job_controller_job_sync_duration_seconds", "histogram"),
         ("job_controller_job_syncs_total", "counter"),
@@ -370,8 +371,8 @@ fn metrics(k: &Kubectl, _: &Path) {
         ("ttl_after_finished_controller_job_deletion_duration_seconds", "histogram"),
         ("cronjob_controller_job_creation_skew_duration_seconds", "histogram"),
     ] {
-        assert!(shown.lines().any(|line| line == format!("# TYPE {name} {kind}")), "{name} in\n{shown}");
+        assert!(exposition.lines().any(|line| line == format!("# TYPE {name} {kind}")), "{name} in\n{exposition}");
     }
     let finished = "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"\",result=\"succeeded\"} ";
-    assert!(shown.lines().any(|line| line.starts_with(finished)), "{shown}");
+    assert!(exposition.lines().any(|line| line.starts_with(finished)), "{exposition}");
 }

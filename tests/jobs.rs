@@ -1,4 +1,5 @@
-//! What the Jobs page promises, seen from outside: real containers, real kubectl, one server. Every trial has a namespace of its own.
+//! End-to-end tests of the behaviour that the Jobs page specifies, with real containers and
+//! kubectl. Each check has its own server and namespace.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -28,31 +29,31 @@ const CHECKS: &[(&str, Check)] = &[
     ("pod deadline", pod_deadline),
     ("a deleted pod is replaced", deleted_pod),
     ("out of memory", out_of_memory),
-    ("isolation seen from inside", isolation),
+    ("container isolation", isolation),
     ("environment, command and files", environment),
-    ("an image that is nowhere", missing_image),
-    ("a command that is nowhere", missing_command),
-    ("graceful end", graceful_end),
-    ("a deletion by force leaves a moment", forced_end),
+    ("missing image", missing_image),
+    ("missing command", missing_command),
+    ("graceful termination", graceful_termination),
+    ("forced deletion still sends sigterm", forced_deletion),
     ("suspend and resume", suspend_and_resume),
     ("indexed with a fail index rule", fail_index),
     ("success policy", success_policy),
     ("failure policy", failure_policy),
     ("ttl after finished", ttl_after_finished),
     ("ttl zero leaves time for kubectl wait", ttl_zero_stays_visible),
-    ("a backoff curve of its own", own_backoff_curve),
-    (API_FROM_INSIDE, api_from_inside),
-    ("names of a pod", names_of_a_pod),
-    ("a port of the machine", host_port),
+    ("custom backoff", custom_backoff),
+    (IN_CLUSTER_API_ACCESS, in_cluster_api_access),
+    ("pod dns", pod_dns),
+    ("host port", host_port),
 ];
 
 /// The only check that needs the curl image.
-const API_FROM_INSIDE: &str = "the api server from inside";
+const IN_CLUSTER_API_ACCESS: &str = "in-cluster api access";
 
 fn main() {
     let start = |check: &str| {
         let server = Server::start();
-        if check == API_FROM_INSIDE {
+        if check == IN_CLUSTER_API_ACCESS {
             server.import("curl-image");
         }
         server
@@ -68,20 +69,20 @@ fn fixed_completion_count(k: &Kubectl) {
         .unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
     k.apply(&job("seven", "  completions: 7\n  parallelism: 3\n", "Never", "true"));
-    let mut most = 0;
+    let mut max_active = 0;
     for line in lines {
-        let mut words = line.split(' ');
-        let active: u32 = words.next().unwrap().parse().unwrap_or(0);
-        let succeeded: u32 = words.next().unwrap().parse().unwrap_or(0);
-        most = most.max(active);
+        let mut fields = line.split(' ');
+        let active: u32 = fields.next().unwrap().parse().unwrap_or(0);
+        let succeeded: u32 = fields.next().unwrap().parse().unwrap_or(0);
+        max_active = max_active.max(active);
         assert!(active <= 3 && active + succeeded <= 7, "{line}");
-        if !words.next().unwrap().is_empty() {
+        if !fields.next().unwrap().is_empty() {
             break;
         }
     }
     watch.kill().unwrap();
     watch.wait().unwrap();
-    assert_eq!(most, 3);
+    assert_eq!(max_active, 3);
     let status = object(k, &["job", "seven"])["status"].clone();
     assert_eq!((&status["succeeded"], status["active"].as_i64().unwrap_or(0)), (&Value::from(7), 0));
     assert_eq!(
@@ -95,27 +96,27 @@ fn fixed_completion_count(k: &Kubectl) {
 }
 
 /// Waits until the Job is deleted, which may have happened already.
-fn deleted(k: &Kubectl, job: &str) {
+fn wait_for_deletion(k: &Kubectl, job: &str) {
     let output = k.output(&["wait", "--for=delete", &format!("job/{job}"), "--timeout=60s"]);
-    // Clients before 1.21 fail for what is gone already.
+    // kubectl before 1.21 fails if the object is already gone.
     assert!(output.status.success() || text(&output).contains("no matching resources found"), "{}", text(&output));
 }
 
 fn ttl_after_finished(k: &Kubectl) {
-    // The Job of the page, with an image that is here and a TTL that passes while the test looks.
-    let page = fs::read_to_string(fixture::repository().join("examples/pi-with-ttl.yaml")).unwrap();
-    let here =
-        page.replace("image: perl", "image: busybox").replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");
-    k.apply(&here);
+    // The example from the Jobs page, with a local image.
+    let example = fs::read_to_string(fixture::repository().join("examples/pi-with-ttl.yaml")).unwrap();
+    let manifest =
+        example.replace("image: perl", "image: busybox").replace(r#"["perl",  "-Mbignum=bpi", "-wle", "print bpi(2000)"]"#, "[\"true\"]");
+    k.apply(&manifest);
     k.wait("condition=complete", "job/pi-with-ttl");
     assert_eq!(object(k, &["job", "pi-with-ttl"])["spec"]["ttlSecondsAfterFinished"], 100);
-    // Changed after the end, it counts from the end.
+    // A TTL changed after the Job finished still counts from the finish time.
     k.ok(&["patch", "job", "pi-with-ttl", "-p", r#"{"spec":{"ttlSecondsAfterFinished":1}}"#]);
-    deleted(k, "pi-with-ttl");
-    assert_eq!(pods(k, "pi-with-ttl").len(), 0, "in the foreground the Pods go first");
-    // Zero, and a Job that failed.
+    wait_for_deletion(k, "pi-with-ttl");
+    assert_eq!(pods(k, "pi-with-ttl").len(), 0, "foreground deletion removes the Pods first");
+    // A zero TTL on a failed Job.
     k.apply(&job("zero", "  backoffLimit: 0\n  ttlSecondsAfterFinished: 0\n", "Never", "exit 3"));
-    deleted(k, "zero");
+    wait_for_deletion(k, "zero");
     assert_eq!(pods(k, "zero").len(), 0);
 }
 
@@ -128,18 +129,18 @@ fn ttl_zero_stays_visible(k: &Kubectl) {
     let wait = k.output(&["wait", "--for=condition=Complete", "--timeout=60s", "job/brief"]);
     // On an overloaded host, kubectl may need more than two seconds to start.
     assert!(wait.status.success() || guarantee_has_expired(), "{}", text(&wait));
-    deleted(k, "brief");
+    wait_for_deletion(k, "brief");
     assert!(guarantee_has_expired(), "deleted after {:?}", before_creation.elapsed());
 }
 
-fn own_backoff_curve(k: &Kubectl) {
+fn custom_backoff(k: &Kubectl) {
     let annotated = |value: &str| {
         let manifest = job("quick", "  backoffLimit: 3\n", "Never", "exit 1");
         let annotations = format!("  annotations: {{piecework.dev/backoff-base: {value}, piecework.dev/backoff-cap: 3s}}\nspec:\n");
         manifest.replacen("spec:\n", &annotations, 1)
     };
-    let refused = k.with_manifest(&["create", "-f", "-"], &annotated("soon"));
-    assert!(text(&refused).contains("metadata.annotations[piecework.dev/backoff-base]: Invalid value: \"soon\""), "{}", text(&refused));
+    let rejection = k.with_manifest(&["create", "-f", "-"], &annotated("soon"));
+    assert!(text(&rejection).contains("metadata.annotations[piecework.dev/backoff-base]: Invalid value: \"soon\""), "{}", text(&rejection));
     k.apply(&annotated("2s"));
     k.wait("condition=failed", "job/quick");
     let pods = pods(k, "quick");
@@ -148,12 +149,13 @@ fn own_backoff_curve(k: &Kubectl) {
         .map(|pair| time(&pair[1]["metadata"]["creationTimestamp"]).duration_since(time(&terminated(&pair[0])["finishedAt"])).as_secs())
         .collect();
     assert_eq!(gaps.len(), 3);
-    // 2 s, then 4 s and 8 s cut to 3 s; a busy machine may be late, but the usual 10 s, 20 s and 40 s are far away.
-    assert!(gaps.iter().zip([2, 3, 3]).all(|(gap, least)| (least..10).contains(gap)), "{gaps:?}");
+    // 2 s, then 4 s and 8 s capped at 3 s. The upper bound allows for a busy host but excludes the
+    // default delays.
+    assert!(gaps.iter().zip([2, 3, 3]).all(|(gap, minimum)| (minimum..10).contains(gap)), "{gaps:?}");
 }
 
 fn work_queue(k: &Kubectl) {
-    // Three workers share a queue; the first to succeed says that the work is done, the others are let finish.
+    // The first success means that the work is done. The other workers run to completion.
     k.apply(&job("queue", "  parallelism: 3\n", "Never", "sleep $((RANDOM % 2))"));
     k.wait("condition=complete", "job/queue");
     let job = object(k, &["job", "queue"]);
@@ -171,9 +173,9 @@ fn parallelism_changes(k: &Kubectl) {
     k.ok(&["patch", "job", "paused", "-p", r#"{"spec":{"parallelism":1}}"#]);
     k.wait("jsonpath={.status.active}=1", "job/paused");
     k.wait("jsonpath={.status.terminating}=0", "job/paused");
-    // Pods removed because fewer are wanted are no failures.
+    // Pods deleted by a scale-down do not count as failures.
     assert_eq!(object(k, &["job", "paused"])["status"]["failed"], Value::Null);
-    // One that has ended may still be on its way out of the store.
+    // A terminated Pod may not have been removed from the store yet.
     assert_eq!(pods(k, "paused").iter().filter(|pod| pod["metadata"]["deletionTimestamp"].is_null()).count(), 1);
     k.ok(&["delete", "job", "paused"]);
 }
@@ -225,10 +227,10 @@ fn failure_policy(k: &Kubectl) {
     assert_eq!((pods.len(), conditions(k, "fatal")[1].1.as_str()), (1, "PodFailurePolicy"));
 }
 
-const STATE: &str = "      volumes: [{name: state, emptyDir: {}}]\n      containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n";
+const STATE_VOLUME: &str = "      volumes: [{name: state, emptyDir: {}}]\n      containers:\n      - name: main\n        volumeMounts: [{name: state, mountPath: /state}]\n";
 
 fn with_state(manifest: &str) -> String {
-    manifest.replace("      containers:\n      - name: main\n", STATE)
+    manifest.replace("      containers:\n      - name: main\n", STATE_VOLUME)
 }
 
 fn on_failure(k: &Kubectl) {
@@ -274,10 +276,11 @@ fn deleted_pod(k: &Kubectl) {
     k.wait("jsonpath={.status.ready}=1", "job/kept");
     let first = pods(k, "kept")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     k.ok(&["delete", "pod", &first]);
-    // The page: the back-off count is reset when a Job's Pod is deleted, so the replacement does not wait ten seconds.
+    // Per the Jobs page, deleting a Pod resets the backoff, so the replacement does not wait ten
+    // seconds.
     k.wait("jsonpath={.status.ready}=1", "job/kept");
-    let now = pods(k, "kept");
-    assert!(now.len() == 1 && now[0]["metadata"]["name"] != first.as_str());
+    let current_pods = pods(k, "kept");
+    assert!(current_pods.len() == 1 && current_pods[0]["metadata"]["name"] != first.as_str());
     k.ok(&["delete", "job", "kept"]);
 }
 
@@ -304,21 +307,22 @@ fn isolation(k: &Kubectl) {
     // The usual default set: 14 capabilities, none of them CAP_SYS_ADMIN.
     assert_eq!(line("CapEff:").split_whitespace().last(), Some("00000000a80425fb"), "{log}");
     for namespace in ["mnt", "pid", "net", "ipc", "uts"] {
-        let ours = fs::read_link(format!("/proc/self/ns/{namespace}")).unwrap().to_string_lossy().into_owned();
-        assert_ne!(line(&format!("{namespace}:")), ours);
+        let host_namespace = fs::read_link(format!("/proc/self/ns/{namespace}")).unwrap().to_string_lossy().into_owned();
+        assert_ne!(line(&format!("{namespace}:")), host_namespace);
     }
     assert!(log.contains("Read-only file system") || log.contains("Permission denied"), "{log}");
     assert!(log.contains(&pods(k, "inside")[0]["metadata"]["name"].as_str().unwrap().to_owned()), "the host name is the Pod's: {log}");
     assert!(log.contains("mount: permission denied") || log.contains("Operation not permitted") || log.contains("denied"), "{log}");
 }
 
-/// From a network of its own by address and name, from the machine's by the machine's own address.
-fn api_from_inside(k: &Kubectl) {
+/// Reaches the API server by Service IP and name from the Pod network, and by the host's address
+/// with `hostNetwork`.
+fn in_cluster_api_access(k: &Kubectl) {
     let script = "echo $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT $KUBERNETES_PORT_443_TCP_ADDR; \
                   for host in $KUBERNETES_SERVICE_HOST kubernetes.default kubernetes.default.svc.cluster.local; do \
                   curl -sSk https://$host:$KUBERNETES_SERVICE_PORT/livez; echo; done; \
                   wget -qO- http://10.96.200.200/ 2>&1 | grep -o refused";
-    // busybox's own TLS knows none of the ciphers that are still good.
+    // busybox's TLS supports no modern cipher suite.
     let job = |name: &str| job(name, "", "Never", script).replace("image: busybox", "image: curlimages/curl");
     k.apply(&job("own"));
     let host = job("host").replace("      restartPolicy", "      hostNetwork: true\n      restartPolicy");
@@ -329,10 +333,10 @@ fn api_from_inside(k: &Kubectl) {
     assert_eq!(k.ok(&["logs", "job/own"]), "10.96.0.1 443 10.96.0.1\nok\nok\nok\nrefused\n");
     let port = k.jsonpath_of_config("{.clusters[0].cluster.server}").rsplit_once(':').unwrap().1.to_owned();
     assert_eq!(k.ok(&["logs", "job/host"]).trim_end(), format!("127.0.0.1 {port}\nok\nrefused"));
-    // What a client in a Pod would check the certificate against.
-    let authority = k.jsonpath(&["configmap", "kube-root-ca.crt"], "{.data.ca\\.crt}");
+    // Verify the server's certificate against the CA bundle that Pods get.
+    let ca_pem = k.jsonpath(&["configmap", "kube-root-ca.crt"], "{.data.ca\\.crt}");
     let file = tempfile::NamedTempFile::new().unwrap();
-    fs::write(file.path(), authority).unwrap();
+    fs::write(file.path(), ca_pem).unwrap();
     for name in ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local", "10.96.0.1"] {
         let output = std::process::Command::new("curl")
             .args(["-sS", "--cacert", file.path().to_str().unwrap(), "--connect-to", &format!("{name}:443:127.0.0.1:{port}")])
@@ -343,25 +347,25 @@ fn api_from_inside(k: &Kubectl) {
     }
 }
 
-fn names_of_a_pod(k: &Kubectl) {
+fn pod_dns(k: &Kubectl) {
     let manifest = |name: &str, spec: &str, script: &str| {
         format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec:\n  restartPolicy: Never\n  terminationGracePeriodSeconds: 1\n{spec}\
              \x20 containers:\n  - {{name: main, image: busybox, command: [sh, -c, {script:?}]}}\n---\n"
         )
     };
-    let own = "grep -v '^search\\|^nameserver' /etc/resolv.conf; cut -d' ' -f1-4 /etc/resolv.conf | grep search; nslookup nowhere.invalid. >/dev/null 2>&1; echo $?; \
+    let cluster_dns_script = "grep -v '^search\\|^nameserver' /etc/resolv.conf; cut -d' ' -f1-4 /etc/resolv.conf | grep search; nslookup nowhere.invalid. >/dev/null 2>&1; echo $?; \
                nslookup -type=a kubernetes.default.svc.cluster.local | tail -n 2 | grep Address";
     k.apply(
         &[
-            manifest("first", "", own),
+            manifest("first", "", cluster_dns_script),
             manifest("fixed", "  dnsPolicy: None\n  dnsConfig: {nameservers: [192.0.2.1], searches: [a.example]}\n", "cat /etc/resolv.conf"),
             manifest(
                 "full",
                 "  subdomain: ring\n  hostname: one\n  setHostnameAsFQDN: true\n  hostAliases: [{ip: 192.0.2.7, hostnames: [foo, bar.example]}]\n",
                 "hostname; grep -c one.ring /etc/hosts; grep foo /etc/hosts",
             ),
-            manifest("on-host", "  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet\n", own),
+            manifest("on-host", "  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet\n", cluster_dns_script),
         ]
         .concat(),
     );
@@ -377,8 +381,8 @@ fn names_of_a_pod(k: &Kubectl) {
     }
     assert_eq!(k.ok(&["logs", "fixed"]), "search a.example\nnameserver 192.0.2.1\n");
     assert_eq!(k.ok(&["logs", "full"]), format!("one.ring.{namespace}.svc.cluster.local\n1\n192.0.2.7\tfoo\tbar.example\n"));
-    let refused = k.with_manifest(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
-    assert!(text(&refused).contains("spec.dnsConfig: Required value"), "{}", text(&refused));
+    let rejection = k.with_manifest(&["apply", "-f", "-"], &manifest("bad", "  dnsPolicy: None\n", "true"));
+    assert!(text(&rejection).contains("spec.dnsConfig: Required value"), "{}", text(&rejection));
 }
 
 fn host_port(k: &Kubectl) {
@@ -391,7 +395,7 @@ fn host_port(k: &Kubectl) {
     k.wait("condition=Ready", "pod/web");
     let get = |address: &str| {
         let url = format!("http://{address}:{port}/");
-        // The rules follow the Pod's status, so a first try may be too early.
+        // The forwarding rules are installed after the Pod's status update, so retry.
         let output = std::process::Command::new("curl")
             .args(["-sS", "--retry", "50", "--retry-delay", "0", "--retry-all-errors", &url])
             .output()
@@ -401,7 +405,7 @@ fn host_port(k: &Kubectl) {
     get("127.0.0.1");
     let address = k.jsonpath(&["pod", "web"], "{.status.podIP}");
     let gateway = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
-    // No packet is sent: the kernel says which of the machine's addresses is on the way to the Pod.
+    // Sends no packet, but makes the kernel pick the host's source address for the Pod.
     gateway.connect((address.as_str(), 9)).unwrap();
     get(&gateway.local_addr().unwrap().ip().to_string());
     k.ok(&["delete", "pod", "web", "--wait"]);
@@ -450,7 +454,7 @@ spec:
 }
 
 fn missing_image(k: &Kubectl) {
-    // Port 1 on loopback: refused at once.
+    // A connection to loopback port 1 is refused immediately.
     k.apply(&job("nowhere", "", "Never", "true").replace("image: busybox", "image: 127.0.0.1:1/nothing:v1"));
     let path = "{.status.containerStatuses[0].state.waiting.reason}";
     let reason = k.watch_until(&["pods", "-l", "job-name=nowhere"], path, |line| line.contains("Image"));
@@ -467,13 +471,13 @@ fn missing_command(k: &Kubectl) {
     assert!(terminated(&pods[0])["message"].as_str().unwrap().contains("no-such-program"), "{}", pods[0]["status"]);
 }
 
-fn graceful_end(k: &Kubectl) {
+fn graceful_termination(k: &Kubectl) {
     let manifest = job("polite", "", "Never", "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 1; done")
         .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/polite");
     let pod = pods(k, "polite")[0]["metadata"]["name"].as_str().unwrap().to_owned();
-    // The log is followed while the Job is deleted: the container says that it was asked to stop.
+    // Follow the log during the deletion to see that the container receives SIGTERM.
     let mut follow = k.command(&["logs", "-f", &pod]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().as_deref(), Some("ready"));
@@ -484,7 +488,7 @@ fn graceful_end(k: &Kubectl) {
     assert_eq!(pods(k, "polite").len(), 0);
 }
 
-fn forced_end(k: &Kubectl) {
+fn forced_deletion(k: &Kubectl) {
     let rules =
         "  podFailurePolicy:\n    rules:\n    - action: FailJob\n      onExitCodes: {operator: In, values: [42]}\n  backoffLimit: 0\n";
     k.apply(&job("forced", rules, "Never", "trap 'exit 42' TERM; echo ready; sleep 1000 & wait"));
@@ -497,5 +501,5 @@ fn forced_end(k: &Kubectl) {
     assert!(deleted.status.success(), "{}", text(&deleted));
     follow.wait().unwrap();
     k.wait("condition=failed", "job/forced");
-    assert_eq!(conditions(k, "forced")[1].1, "PodFailurePolicy", "it was killed before it could end by itself");
+    assert_eq!(conditions(k, "forced")[1].1, "PodFailurePolicy", "the container was killed before it could handle SIGTERM");
 }

@@ -1,6 +1,7 @@
-//! The seed's commands with real kubectl, against one real server with real containers. Each row runs with the oldest and the newest
-//! version found and with one of those between, in turn; with `EVERY_KUBECTL=1` with all of them.
-//! Every trial has a namespace and a HOME of its own; rows are (name, what it does).
+//! Runs the commands of the Jobs page with real kubectl against a server with real containers.
+//!
+//! Each check runs with the oldest and newest installed kubectl and with one version in between.
+//! `EVERY_KUBECTL=1` runs all versions. Every check has its own namespace and HOME.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -10,7 +11,7 @@ use std::{
     process::Stdio,
 };
 
-use fixture::{Kubectl, SIZE, Server, in_terminal, job, suite, text};
+use fixture::{Kubectl, PRINT_TERMINAL_SIZE, Server, in_terminal, job, suite, text};
 
 type Check = fn(&Kubectl);
 
@@ -42,9 +43,9 @@ const REQUIRE_KUBECTL_1_25: [&str; 2] = ["cron_jobs", "debug"];
 
 fn main() {
     let kubectls = fixture::kubectls();
-    let (every, found) = (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
-    let checks = kubectls.iter().enumerate().flat_map(|(place, (version, program))| {
-        let rows = CHECKS.iter().enumerate().filter(move |(row, _)| every || has_turn(*row, place, found));
+    let (all_versions, version_count) = (std::env::var_os("EVERY_KUBECTL").is_some(), kubectls.len());
+    let checks = kubectls.iter().enumerate().flat_map(|(version_index, (version, program))| {
+        let rows = CHECKS.iter().enumerate().filter(move |(row, _)| all_versions || is_selected(*row, version_index, version_count));
         rows.map(move |(_, (name, check))| (format!("kubectl {version} {name}"), program.clone(), *check))
     });
     let mut skipped = Vec::new();
@@ -55,9 +56,10 @@ fn main() {
     suite::run_except(|_| Server::start(), checks, &skipped);
 }
 
-/// Whether a row runs with the kubectl at this place among so many, oldest first. `tests/acceptance.rs` compares all versions.
-fn has_turn(row: usize, place: usize, kubectls: usize) -> bool {
-    place == 0 || place + 1 == kubectls || row % (kubectls - 2) + 1 == place
+/// Returns whether check `row` runs with the kubectl at `version_index`, oldest first.
+/// `tests/acceptance.rs` covers all versions.
+fn is_selected(row: usize, version_index: usize, kubectls: usize) -> bool {
+    version_index == 0 || version_index + 1 == kubectls || row % (kubectls - 2) + 1 == version_index
 }
 
 /// Prefers the version in the file name, because this runs for every kubectl before every test.
@@ -78,7 +80,7 @@ fn apply(k: &Kubectl) {
     let output = k.with_manifest(&["apply", "-f", "-"], &pi(1).replace("echo", "echo -n"));
     let error = text(&output);
     assert!(!output.status.success() && error.contains("spec.template") && error.contains("field is immutable"), "{error}");
-    // Clients before field validation ask a full OpenAPI v2 document whether the kind knows dry runs.
+    // Older clients need a full OpenAPI v2 document to check for dry-run support.
     if k.minor() < 25 {
         return;
     }
@@ -90,8 +92,8 @@ fn apply(k: &Kubectl) {
 fn create(k: &Kubectl) {
     let output = k.with_manifest(&["create", "-f", "-"], &pi(1));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "job.batch/pi created\n", "{}", text(&output));
-    let again = text(&k.with_manifest(&["create", "-f", "-"], &pi(1)));
-    assert!(again.contains("AlreadyExists") && again.contains("jobs.batch \"pi\" already exists"), "{again}");
+    let duplicate_error = text(&k.with_manifest(&["create", "-f", "-"], &pi(1)));
+    assert!(duplicate_error.contains("AlreadyExists") && duplicate_error.contains("jobs.batch \"pi\" already exists"), "{duplicate_error}");
 }
 
 fn get(k: &Kubectl) {
@@ -137,10 +139,10 @@ fn watch(k: &Kubectl) {
         k.command(&["get", "jobs", "-w", "-o", "jsonpath={.status.succeeded}{\"\\n\"}"]).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
     k.apply(&pi(1));
-    let seen = lines.map(Result::unwrap).find(|line| line == "1");
+    let observed = lines.map(Result::unwrap).find(|line| line == "1");
     child.kill().unwrap();
     child.wait().unwrap();
-    assert_eq!(seen.as_deref(), Some("1"));
+    assert_eq!(observed.as_deref(), Some("1"));
     let mut child = k.command(&["get", "job", "pi", "-w"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     assert!(lines.next().unwrap().unwrap().starts_with("NAME"));
@@ -154,8 +156,8 @@ fn watch(k: &Kubectl) {
 fn describe(k: &Kubectl) {
     k.apply(&pi(1));
     k.wait("condition=complete", "job/pi");
-    // Events are written beside the status: wait for the last one.
-    k.wait("jsonpath={.reason}=Completed", &event_named(k, "Completed"));
+    // Events are written asynchronously, so wait for the last one.
+    k.wait("jsonpath={.reason}=Completed", &wait_for_event(k, "Completed"));
     let described = k.ok(&["describe", "jobs/pi"]);
     // (the first minor version that prints it, the line)
     for (since, line) in [
@@ -183,8 +185,8 @@ fn describe(k: &Kubectl) {
     assert!(k.ok(&["describe", "pods"]).contains("Completed"));
 }
 
-/// The name of the namespace's event with a reason, once it is there.
-fn event_named(k: &Kubectl, reason: &str) -> String {
+/// Waits for an Event with the given reason and returns `event/NAME`.
+fn wait_for_event(k: &Kubectl, reason: &str) -> String {
     let line = k.watch_until(&["events"], "{.reason} {.metadata.name}", |line| line.starts_with(reason)).unwrap();
     format!("event/{}", line.split(' ').nth(1).unwrap())
 }
@@ -227,7 +229,7 @@ fn logs_follow(k: &Kubectl) {
     k.wait("condition=complete", "job/slow");
 }
 
-/// The Job's first Pod, once it exists.
+/// Waits for the Job's first Pod and returns `pod/NAME`.
 fn first_pod(k: &Kubectl, job: &str) -> String {
     let selector = format!("job-name={job}");
     let name = k.watch_until(&["pods", "-l", &selector], "{.metadata.name}", |_| true).unwrap();
@@ -254,22 +256,22 @@ fn wait(k: &Kubectl) {
 fn delete(k: &Kubectl) {
     k.apply(&pi(1));
     k.wait("condition=complete", "job/pi");
-    let said = k.ok(&["delete", "jobs/pi"]);
-    assert!(said.starts_with("job.batch \"pi\" deleted"), "{said}");
-    pods_go(k, "pi");
+    let message = k.ok(&["delete", "jobs/pi"]);
+    assert!(message.starts_with("job.batch \"pi\" deleted"), "{message}");
+    wait_for_pod_deletion(k, "pi");
     k.apply(&pi(1));
     let output = k.with_manifest(&["delete", "-f", "-"], &pi(1));
     assert!(output.status.success(), "{}", text(&output));
-    pods_go(k, "pi");
+    wait_for_pod_deletion(k, "pi");
     assert!(k.fails(&["delete", "job", "pi"]).contains("jobs.batch \"pi\" not found"));
     k.ok(&["delete", "job", "pi", "--ignore-not-found"]);
 }
 
-fn pods_go(k: &Kubectl, job: &str) {
+fn wait_for_pod_deletion(k: &Kubectl, job: &str) {
     let selector = format!("--selector=job-name={job}");
     let output = k.output(&["wait", "--for=delete", "pods", &selector, "--timeout=60s"]);
-    let said = text(&output);
-    assert!(output.status.success() || said.contains("no matching resources found"), "{said}");
+    let message = text(&output);
+    assert!(output.status.success() || message.contains("no matching resources found"), "{message}");
     assert_eq!(k.ok(&["get", "pods", &selector, "-o", "name"]), "");
 }
 
@@ -287,13 +289,13 @@ fn delete_cascade(k: &Kubectl) {
         k.ok(&["delete", "job", name, flag]);
         let selector = format!("--selector=job-name={name}");
         if !pods_stay {
-            pods_go(k, name);
+            wait_for_pod_deletion(k, name);
             continue;
         }
         assert_eq!(k.ok(&["get", "pods", &selector, "-o", "name"]).trim(), pod);
         assert_eq!(k.jsonpath(&[&pod], "{.metadata.ownerReferences}{.status.phase}"), "Running");
     }
-    // The seed's adoption example: `new` takes over the Pod of `old` by its selector.
+    // The adoption example of the Jobs page: `new` selects and adopts the Pod of `old`.
     let uid = k.jsonpath(&["pods", "--selector=job-name=old"], "{.items[0].metadata.labels.controller-uid}");
     let new = job("new", "  manualSelector: true\n  selector:\n    matchLabels:\n      controller-uid: UID\n", "Never", "exec sleep 1000")
         .replace("  template:\n    spec:", "  template:\n    metadata:\n      labels:\n        controller-uid: UID\n    spec:")
@@ -335,10 +337,10 @@ fn cron_jobs(k: &Kubectl) {
     assert_eq!(k.ok(&["logs", "job/now"]), "tick\n");
     k.ok(&["patch", "cronjob", "tick", "-p", r#"{"spec":{"suspend":true}}"#]);
     assert!(k.ok(&["describe", "cronjob", "tick"]).contains("0 3 * * *"));
-    let refused = k.fails(&["create", "cronjob", "never", "--image=busybox", "--schedule=61 * * * *"]);
-    assert!(refused.contains("spec.schedule"), "{refused}");
+    let stderr = k.fails(&["create", "cronjob", "never", "--image=busybox", "--schedule=61 * * * *"]);
+    assert!(stderr.contains("spec.schedule"), "{stderr}");
     k.ok(&["delete", "cronjob", "tick"]);
-    pods_go(k, "now");
+    wait_for_pod_deletion(k, "now");
 }
 
 fn patches(k: &Kubectl) {
@@ -359,46 +361,46 @@ fn patches(k: &Kubectl) {
 }
 
 fn bad_input(k: &Kubectl) {
-    let refused = |manifest: &str, words: &[&str]| {
+    let assert_rejected = |manifest: &str, fragments: &[&str]| {
         let output = k.with_manifest(&["create", "-f", "-"], manifest);
-        let said = text(&output);
-        assert!(!output.status.success() && words.iter().all(|word| said.contains(word)), "{words:?} expected in {said}");
+        let message = text(&output);
+        assert!(!output.status.success() && fragments.iter().all(|fragment| message.contains(fragment)), "{fragments:?} expected in {message}");
     };
-    // Older clients ask for no field validation and get warnings.
+    // Older clients do not request field validation, and only get warnings.
     if k.minor() >= 25 {
-        refused(&pi(1).replace("backoffLimit: 4", "backoffLimits: 4"), &["unknown field \"spec.backoffLimits\""]);
+        assert_rejected(&pi(1).replace("backoffLimit: 4", "backoffLimits: 4"), &["unknown field \"spec.backoffLimits\""]);
         let output = k.with_manifest(&["create", "--validate=warn", "-f", "-"], &pi(1).replace("name: pi", "name: warned\n  nonsense: 1"));
         assert!(output.status.success() && text(&output).contains("unknown field"), "{}", text(&output));
     }
-    refused(
+    assert_rejected(
         &pi(1).replace("restartPolicy: Never", "restartPolicy: Always"),
         &["spec.template.spec.restartPolicy", "\"OnFailure\", \"Never\""],
     );
-    refused(
+    assert_rejected(
         &pi(1).replace("backoffLimit: 4", "backoffLimit: -4").replace("completions: 1", "completions: -1"),
         &["spec.backoffLimit", "spec.completions", "must be greater than or equal to 0"],
     );
-    refused(&pi(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
-    refused(&pi(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"), &["spec.template.spec.hostUsers"]);
+    assert_rejected(&pi(1).replace("name: pi", "name: Pi_1"), &["metadata.name"]);
+    assert_rejected(&pi(1).replace("restartPolicy: Never", "restartPolicy: Never\n      hostUsers: false"), &["spec.template.spec.hostUsers"]);
     assert!(k.fails(&["get", "frobs"]).contains("the server doesn't have a resource type \"frobs\""));
     let output = k.with_manifest(&["create", "--validate=false", "-f", "-"], &pi(1).replace("backoffLimit: 4", "backoffLimits: 4"));
     assert!(output.status.success(), "{}", text(&output));
 }
 
-/// Accounts, tokens and roles, and what a Pod finds where clients look for its token.
+/// ServiceAccounts, tokens, RBAC and the token volume in a Pod.
 fn access(k: &Kubectl) {
     k.ok(&["create", "serviceaccount", "robot"]);
     let robot = format!("system:serviceaccount:{}:robot", k.namespace);
     k.ok(&["create", "role", "reader", "--verb=get,list", "--resource=jobs.batch"]);
     k.ok(&["create", "rolebinding", "reader", "--role=reader", &format!("--serviceaccount={}:robot", k.namespace)]);
     assert_eq!(k.ok(&["auth", "can-i", "list", "jobs.batch", "--as", &robot]), "yes\n");
-    let no = k.output(&["auth", "can-i", "delete", "jobs.batch", "--as", &robot]);
-    assert!(!no.status.success() && no.stdout.starts_with(b"no"), "{}", text(&no));
+    let denial = k.output(&["auth", "can-i", "delete", "jobs.batch", "--as", &robot]);
+    assert!(!denial.status.success() && denial.stdout.starts_with(b"no"), "{}", text(&denial));
     assert_eq!(k.ok(&["get", "jobs", "--as", &robot]), "");
-    let refused = k.fails(&["get", "secrets", "--as", &robot]);
+    let stderr = k.fails(&["get", "secrets", "--as", &robot]);
     assert!(
-        refused.contains(&format!("User \"{robot}\" cannot list resource \"secrets\" in API group \"\" in the namespace")),
-        "{refused}"
+        stderr.contains(&format!("User \"{robot}\" cannot list resource \"secrets\" in API group \"\" in the namespace")),
+        "{stderr}"
     );
     let listed = k.ok(&["get", "rolebindings", "-o", "wide"]);
     assert!(listed.contains("Role/reader") && listed.contains(&format!("{}/robot", k.namespace)), "{listed}");
@@ -417,71 +419,71 @@ fn access(k: &Kubectl) {
         .replace("    spec:\n      restart", "    spec:\n      serviceAccountName: robot\n      restart");
     k.apply(&manifest);
     k.wait("condition=complete", "job/reader");
-    let seen = k.ok(&["logs", "job/reader"]);
-    assert_eq!(seen, format!("{}\n2\n-----BEGIN CERTIFICATE-----\n..data/token\n", k.namespace));
+    let observed = k.ok(&["logs", "job/reader"]);
+    assert_eq!(observed, format!("{}\n2\n-----BEGIN CERTIFICATE-----\n..data/token\n", k.namespace));
 }
 
-/// A Job whose Pod runs a script that does not end, and the Pod's name.
-fn running(k: &Kubectl, name: &str, script: &str) -> String {
-    // What runs as process 1 does not hear SIGTERM.
-    let quickly = "    spec:\n      terminationGracePeriodSeconds: 1\n      restart";
-    k.apply(&job(name, "", "Never", script).replace("    spec:\n      restart", quickly));
+/// Starts a Job with a long-running script and returns the name of its running Pod.
+fn start_running_pod(k: &Kubectl, name: &str, script: &str) -> String {
+    // PID 1 ignores SIGTERM unless it installs a handler.
+    let short_grace_period = "    spec:\n      terminationGracePeriodSeconds: 1\n      restart";
+    k.apply(&job(name, "", "Never", script).replace("    spec:\n      restart", short_grace_period));
     let pod = first_pod(k, name);
     k.wait("jsonpath={.status.phase}=Running", &pod);
     pod.trim_start_matches("pod/").to_owned()
 }
 
 fn exec(k: &Kubectl) {
-    let pod = running(k, "shell", "exec sleep 100000");
+    let pod = start_running_pod(k, "shell", "exec sleep 100000");
     assert_eq!(k.ok(&["exec", &pod, "--", "echo", "a  b", "c&d"]), "a  b c&d\n");
     assert_eq!(k.ok(&["exec", "job/shell", "--", "hostname"]), format!("{pod}\n"));
     let output = k.output(&["exec", &pod, "--", "sh", "-c", "echo out; echo err >&2; exit 3"]);
     let errors = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(3), &b"out\n"[..]), "{errors}");
     assert!(errors.contains("err\n") && errors.contains("command terminated with exit code 3"), "{errors}");
-    // More than any buffer on the way holds.
+    // Larger than any buffer in the stream's path.
     let sent = "0123456789".repeat(100_000);
     let output = k.with_manifest(&["exec", "-i", &pod, "--", "cat"], &sent);
     assert!(output.status.success() && output.stdout == sent.as_bytes(), "{} bytes came back", output.stdout.len());
     let error = k.fails(&["exec", &pod, "--", "nonesuch"]);
     assert!(error.contains("exec: \"nonesuch\": executable file not found in $PATH"), "{error}");
     assert!(k.fails(&["exec", &pod, "-c", "other", "--", "true"]).contains("container other"));
-    // `script` gives kubectl the terminal that it asks for.
-    let seen = text(&in_terminal(&k.command(&["exec", "-it", &pod, "--", "sh", "-c", &format!("tty; {SIZE}")])).output().unwrap());
-    assert!(seen.contains("/dev/pts/0") && seen.contains("33 99") && !seen.contains("Unknown stream"), "{seen}");
+    // `script` provides the terminal that `-t` needs.
+    let observed = text(&in_terminal(&k.command(&["exec", "-it", &pod, "--", "sh", "-c", &format!("tty; {PRINT_TERMINAL_SIZE}")])).output().unwrap());
+    assert!(observed.contains("/dev/pts/0") && observed.contains("33 99") && !observed.contains("Unknown stream"), "{observed}");
 }
 
-/// A process that does not outlive its test.
-struct Killed(std::process::Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(std::process::Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// A container that is added to a Pod which runs, to look at what goes on there.
+/// Adds ephemeral containers to a running Pod.
 fn debug(k: &Kubectl) {
-    let pod = running(k, "stuck", "exec sleep 100000");
+    let pod = start_running_pod(k, "stuck", "exec sleep 100000");
     let container = k.jsonpath(&["pod", &pod], "{.spec.containers[0].name}");
     let target = format!("--target={container}");
-    let look = "tr '\\0' ' ' < /proc/1/cmdline; exit 3";
-    k.ok(&["debug", &pod, "--image=busybox", &target, "--container=look", "--", "sh", "-c", look]);
-    let ended = "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}";
-    k.watch_until(&["pods", &format!("--field-selector=metadata.name={pod}")], ended, |code| code == "3");
+    let inspect_script = "tr '\\0' ' ' < /proc/1/cmdline; exit 3";
+    k.ok(&["debug", &pod, "--image=busybox", &target, "--container=look", "--", "sh", "-c", inspect_script]);
+    let exit_code_path = "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}";
+    k.watch_until(&["pods", &format!("--field-selector=metadata.name={pod}")], exit_code_path, |code| code == "3");
     assert_eq!(k.ok(&["logs", &pod, "-c", "look"]).trim(), "sleep 100000");
-    assert_eq!(k.jsonpath(&["pod", &pod], "{.status.phase}"), "Running", "it does not decide about the Pod");
-    // With a terminal, and with processes of its own.
-    let script = format!("{SIZE}; tty; echo self $$$$");
+    assert_eq!(k.jsonpath(&["pod", &pod], "{.status.phase}"), "Running", "an ephemeral container must not affect the Pod's phase");
+    // With a terminal and its own PID namespace.
+    let script = format!("{PRINT_TERMINAL_SIZE}; tty; echo self $$$$");
     let arguments = ["debug", "-it", &pod, "--image=busybox", "--container=typed", "--", "sh", "-c", &script];
-    let seen = text(&in_terminal(&k.command(&arguments)).output().unwrap());
-    assert!(seen.contains("/dev/pts/0") && seen.contains("self 1"), "{seen}");
+    let observed = text(&in_terminal(&k.command(&arguments)).output().unwrap());
+    assert!(observed.contains("/dev/pts/0") && observed.contains("self 1"), "{observed}");
     let error = k.fails(&["debug", &pod, "--image=busybox", "--target=none", "--", "true"]);
     assert!(error.contains("targetContainerName"), "{error}");
 }
 
-/// The container's own program instead of one beside it.
+/// Attaches to a container's main process.
 fn attach(k: &Kubectl) {
     use std::io::{Read, Write};
     let sent = "0123456789abcde\n".repeat(50_000);
@@ -492,35 +494,35 @@ fn attach(k: &Kubectl) {
     assert_eq!((output.status.code(), output.stdout == sent.as_bytes()), (Some(3), true), "{} bytes: {errors}", output.stdout.len());
     assert!(errors.contains("bad\n") && errors.contains("terminated (Error)"), "{errors}");
     assert!(k.fails(&["get", "pod", "piped"]).contains("not found"), "--rm");
-    // A terminal, input that is typed, and somebody who joins later.
-    let script = format!("{SIZE}; while read line; do echo \"<$line>\"; [ \"$line\" = end ] && exit 0; done");
+    // Interactive input on a terminal, and a second client that attaches later.
+    let script = format!("{PRINT_TERMINAL_SIZE}; while read line; do echo \"<$line>\"; [ \"$line\" = end ] && exit 0; done");
     let mut child = in_terminal(&k.command(&["run", "typed", "-it", "--restart=Never", "--image=busybox", "--", "sh", "-c", &script]))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut keys, mut screen) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-    let mut child = Killed(child);
-    let mut seen = String::new();
-    let mut until = |wanted: &str| {
-        while !seen.contains(wanted) {
+    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut child = KillOnDrop(child);
+    let mut observed = String::new();
+    let mut read_until = |expected: &str| {
+        while !observed.contains(expected) {
             let mut buffer = [0; 1000];
-            let count = screen.read(&mut buffer).unwrap();
-            assert!(count > 0, "{wanted:?} is not in {seen:?}");
-            seen.push_str(&String::from_utf8_lossy(&buffer[..count]));
+            let count = stdout.read(&mut buffer).unwrap();
+            assert!(count > 0, "{expected:?} is not in {observed:?}");
+            observed.push_str(&String::from_utf8_lossy(&buffer[..count]));
         }
     };
-    until("33 99");
-    keys.write_all(b"hello\r").unwrap();
-    until("<hello>\r\n");
+    read_until("33 99");
+    stdin.write_all(b"hello\r").unwrap();
+    read_until("<hello>\r\n");
     let late = k.with_manifest(&["attach", "-i", "typed"], "late\rend\r");
-    let shown = String::from_utf8_lossy(&late.stdout).into_owned();
+    let late_output = String::from_utf8_lossy(&late.stdout).into_owned();
     assert!(
-        late.status.success() && shown.contains("<late>\r\n") && shown.contains("<end>\r\n") && !shown.contains("hello"),
+        late.status.success() && late_output.contains("<late>\r\n") && late_output.contains("<end>\r\n") && !late_output.contains("hello"),
         "{}",
         text(&late)
     );
-    until("<end>\r\n");
+    read_until("<end>\r\n");
     assert!(child.0.wait().unwrap().success());
     let log = k.ok(&["logs", "typed"]);
     assert!(log.contains("33 99\r\n") && log.contains("<hello>\r\n") && log.contains("<end>\r\n"), "{log:?}");
@@ -529,19 +531,19 @@ fn attach(k: &Kubectl) {
 }
 
 fn copy(k: &Kubectl) {
-    let pod = running(k, "files", "exec sleep 100000");
+    let pod = start_running_pod(k, "files", "exec sleep 100000");
     let directory = tempfile::tempdir().unwrap();
-    let at = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
+    let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let content: Vec<u8> = (0..500_000u32).flat_map(u32::to_le_bytes).collect();
-    std::fs::write(at("there"), &content).unwrap();
-    k.ok(&["cp", &at("there"), &format!("{pod}:/tmp/file")]);
-    k.ok(&["cp", &format!("{pod}:/tmp/file"), &at("back")]);
-    assert!(std::fs::read(at("back")).unwrap() == content);
+    std::fs::write(path("there"), &content).unwrap();
+    k.ok(&["cp", &path("there"), &format!("{pod}:/tmp/file")]);
+    k.ok(&["cp", &format!("{pod}:/tmp/file"), &path("back")]);
+    assert!(std::fs::read(path("back")).unwrap() == content);
 }
 
 fn port_forward(k: &Kubectl) {
     use std::io::{Read, Write};
-    let pod = running(k, "echo", "exec nc -ll -p 8080 -e cat");
+    let pod = start_running_pod(k, "echo", "exec nc -ll -p 8080 -e cat");
     k.ok(&["exec", &pod, "--", "sh", "-c", "until nc 127.0.0.1 8080 < /dev/null; do :; done"]);
     let mut child = k.command(&["port-forward", &pod, ":8080"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
@@ -550,12 +552,12 @@ fn port_forward(k: &Kubectl) {
     let sent: Vec<u8> = (0..100_000u32).flat_map(u32::to_le_bytes).collect();
     for _ in 0..3 {
         let socket = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let mut got = vec![0; sent.len()];
+        let mut received = vec![0; sent.len()];
         std::thread::scope(|scope| {
             scope.spawn(|| (&socket).write_all(&sent).unwrap());
-            (&socket).read_exact(&mut got).unwrap();
+            (&socket).read_exact(&mut received).unwrap();
         });
-        assert!(got == sent);
+        assert!(received == sent);
     }
     child.kill().unwrap();
     child.wait().unwrap();

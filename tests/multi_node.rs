@@ -1,8 +1,7 @@
-//! Several machines: a server and two agents, each in a network of its own on one switch, with real containers and real kubectl.
+//! Tests the multi-node behaviour of docs/operations.md with a server and two agents, each in a
+//! private network namespace.
 //!
-//! In: nothing but this checkout. Out: what docs/operations.md promises of more nodes: they join, share work, are reached, are drained,
-//! die, are cut off and come back.
-//! Never: an interface outside of the namespaces that this process makes.
+//! Covers joining, scheduling, networking, draining, agent crashes and partitions.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -19,13 +18,14 @@ use std::{
 
 use fixture::{Kubectl, Server, newest_kubectl, objects::object};
 use libtest_mimic::{Arguments, Trial};
-use network::{Machine, SWITCH, await_end, make_token, processes_with};
+use network::{TestHost, SWITCH, wait_for_exit, create_token, processes_with};
 use piecework_harness::{Requirement, guard};
 
 fn main() {
     let arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
-        // May have to download a package. Then, before there is a second thread:
+        // Build the image first, since it may need a download. The namespace must be entered while
+        // the process is single-threaded.
         fixture::busybox_layout();
         network::enter_own_network();
     }
@@ -55,16 +55,16 @@ fn main() {
     .exit();
 }
 
-/// An argument of a program of this test process only.
+/// Returns a command-line argument that is unique to this test process.
 fn marker(number: u32) -> String {
     (std::process::id() * 10 + number).to_string()
 }
 
-/// A Job of one Pod that runs until it is told to end, and leaves a lost node after a second.
-fn service(name: &str, marker: &str, placement: &str) -> String {
+/// Returns a Job with one long-running Pod, which is evicted from a lost node after a second.
+fn long_running_job(name: &str, marker: &str, placement: &str) -> String {
     let tolerations: String = ["unreachable", "not-ready"]
         .iter()
-        .map(|what| format!("      - {{key: node.kubernetes.io/{what}, operator: Exists, effect: NoExecute, tolerationSeconds: 1}}\n"))
+        .map(|taint| format!("      - {{key: node.kubernetes.io/{taint}, operator: Exists, effect: NoExecute, tolerationSeconds: 1}}\n"))
         .collect();
     format!(
         "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: {name}}}\nspec:\n  backoffLimit: 10\n  template:\n    spec:\n      restartPolicy: Never\n      \
@@ -73,8 +73,8 @@ fn service(name: &str, marker: &str, placement: &str) -> String {
     )
 }
 
-/// Prefers a node, and takes the other one when it has to.
-fn prefers(node: &str) -> String {
+/// Returns a preferred, not required, affinity for `node`.
+fn preferred_affinity(node: &str) -> String {
     format!(
         "      affinity: {{nodeAffinity: {{preferredDuringSchedulingIgnoredDuringExecution: [{{weight: 100, preference: {{matchExpressions: \
          [{{key: kubernetes.io/hostname, operator: In, values: [{node}]}}]}}}}]}}}}\n"
@@ -83,69 +83,71 @@ fn prefers(node: &str) -> String {
 
 fn two_agents() {
     let directory = tempfile::Builder::new().prefix("piecework-nodes-").tempdir().unwrap();
-    // Before the server, so that they end after it: its last act is to have them end their containers.
-    let mut one = Machine::start(directory.path(), "one", 1);
-    let mut two = Machine::start(directory.path(), "two", 2);
+    // Declared before the server so that they are dropped after it. Its cleanup needs the agents to
+    // stop their containers.
+    let mut one = TestHost::start(directory.path(), "one", 1);
+    let mut two = TestHost::start(directory.path(), "two", 2);
     let server = Server::start_at(
         &directory.path().join("server"),
         &format!("{SWITCH}:6443"),
         &["--no-agent", "--node-monitor-grace-period=10s", "--node-monitor-period=1s"],
     );
-    let (token, hash) = make_token(directory.path(), &server.data);
-    // One is told whose authority it has to be, the other makes sure by the token's signature.
+    let (token, hash) = create_token(directory.path(), &server.data);
+    // One agent pins the CA by hash; the other verifies it by the token's signature.
     one.start_agent(&["--token-file", token.to_str().unwrap(), "--ca-cert-hash", &hash, "--node-labels=disk=ssd"]);
     two.start_agent(&["--token-file", token.to_str().unwrap()]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     for node in ["one", "two"] {
-        ready(&k, node);
+        wait_until_ready(&k, node);
     }
-    joined(&k);
-    work_is_shared(&k);
-    pods_are_reached(&k, &one);
-    drained(&k);
-    killed(&k, &mut two);
-    cut_off(&k, &one);
-    deleted(&k);
-    superseded(&k, &mut one);
+    check_registration(&k);
+    check_topology_spread(&k);
+    check_networking(&k, &one);
+    check_drain(&k);
+    check_agent_crash(&k, &mut two);
+    check_partition(&k, &one);
+    check_node_deletion(&k);
+    check_node_takeover(&k, &mut one);
     assert!(!one.log().contains("panicked") && !two.log().contains("panicked") && !server.log().contains("panicked"));
 
-    server.empty();
+    server.delete_workloads();
     one.stop_agent();
     two.stop_agent();
 }
 
-/// Waits for a Node that may not be there yet.
-fn ready(k: &Kubectl, node: &str) {
-    let what = ["nodes", &format!("--field-selector=metadata.name={node}")];
-    let seen = k.watch_until(&what, "{.status.conditions[?(@.type==\"Ready\")].status}", |line| line == "True");
-    assert!(seen.is_some(), "node {node} is not ready: {}", k.ok(&["get", "nodes"]));
+/// Waits for a Node, which need not exist yet, to become ready.
+fn wait_until_ready(k: &Kubectl, node: &str) {
+    let selector = ["nodes", &format!("--field-selector=metadata.name={node}")];
+    let observed = k.watch_until(&selector, "{.status.conditions[?(@.type==\"Ready\")].status}", |line| line == "True");
+    assert!(observed.is_some(), "node {node} is not ready: {}", k.ok(&["get", "nodes"]));
 }
 
-fn joined(k: &Kubectl) {
+fn check_registration(k: &Kubectl) {
     let nodes = object(k, &["nodes"]);
     let nodes = nodes["items"].as_array().unwrap();
     let ranges: BTreeSet<&str> = nodes.iter().filter_map(|node| node["spec"]["podCIDR"].as_str()).collect();
-    assert_eq!(ranges.len(), 2, "each has a network of its own: {nodes:?}");
+    assert_eq!(ranges.len(), 2, "each node needs its own Pod CIDR: {nodes:?}");
     let one = object(k, &["node", "one"]);
     assert_eq!((&one["metadata"]["labels"]["disk"], &one["status"]["addresses"][0]["address"]), (&"ssd".into(), &"10.77.0.1".into()));
     assert!(one["status"]["capacity"]["memory"].is_string());
-    // Both certificates of both; what is pending a person's decision waits for it.
+    // The client and serving certificates of both nodes are approved automatically. Other requests
+    // need manual approval.
     for requestor in ["system:node:one", "system:node:two"] {
-        k.wait("jsonpath={.status.certificate}", &format!("csr/{}", request_of(k, requestor)));
+        k.wait("jsonpath={.status.certificate}", &format!("csr/{}", wait_for_csr(k, requestor)));
     }
     let all = k.ok(&["get", "csr"]);
     assert_eq!(all.lines().filter(|line| line.trim_end().ends_with("Approved,Issued")).count(), 4, "{all}");
     assert!(all.contains("system:bootstrap:"), "{all}");
-    a_person_decides(k);
+    check_manual_csr_approval(k);
 }
 
-fn request_of(k: &Kubectl, requestor: &str) -> String {
-    let seen = k.watch_until(&["csr"], "{.spec.username} {.metadata.name}", |line| line.starts_with(requestor));
-    seen.unwrap().split_once(' ').unwrap().1.to_owned()
+fn wait_for_csr(k: &Kubectl, requestor: &str) -> String {
+    let observed = k.watch_until(&["csr"], "{.spec.username} {.metadata.name}", |line| line.starts_with(requestor));
+    observed.unwrap().split_once(' ').unwrap().1.to_owned()
 }
 
-/// `kubectl certificate approve` and what the signer makes of it.
-fn a_person_decides(k: &Kubectl) {
+/// Checks that a CSR is signed after `kubectl certificate approve`.
+fn check_manual_csr_approval(k: &Kubectl) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name.push(rcgen::DnType::CommonName, "ann");
@@ -165,7 +167,7 @@ fn encode(bytes: &[u8]) -> String {
     base64::Engine::encode(&base64::prelude::BASE64_STANDARD, bytes)
 }
 
-fn work_is_shared(k: &Kubectl) {
+fn check_topology_spread(k: &Kubectl) {
     k.apply(
         "apiVersion: batch/v1\nkind: Job\nmetadata: {name: spread}\nspec:\n  completions: 6\n  parallelism: 6\n  template:\n    metadata: {labels: {app: spread}}\n    \
          spec:\n      restartPolicy: Never\n      topologySpreadConstraints: [{maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, \
@@ -179,8 +181,8 @@ fn work_is_shared(k: &Kubectl) {
     assert_eq!(logs.lines().filter(|line| *line == "here").count(), 6, "{logs}");
 }
 
-/// From outside through the server and by a node port, and from Pod to Pod and through a Service across machines.
-fn pods_are_reached(k: &Kubectl, one: &Machine) {
+/// Reaches a Pod through the API server, by node port, and across nodes by Pod IP and Service.
+fn check_networking(k: &Kubectl, one: &TestHost) {
     k.apply(
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  nodeName: two\n  terminationGracePeriodSeconds: 1\n  containers:\n  - name: main\n    \
          image: busybox\n    command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; exec httpd -f -vv -p 8080 -h /www\"]\n    \
@@ -190,8 +192,8 @@ fn pods_are_reached(k: &Kubectl, one: &Machine) {
     k.wait("condition=Ready", "pod/web");
     assert_eq!(k.ok(&["exec", "web", "--", "cat", "/www/index.html"]), "hello\n");
     assert_eq!(k.jsonpath(&["pod", "web"], "{.status.hostIP}"), "10.77.0.2");
-    forwarded(k);
-    passed_on(k);
+    check_port_forward(k);
+    check_proxy(k);
     let address = k.jsonpath(&["pod", "web"], "{.status.podIP}");
     k.apply(&format!(
         "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: client}}\nspec:\n  backoffLimit: 3\n  template:\n    spec:\n      restartPolicy: OnFailure\n      \
@@ -201,133 +203,135 @@ fn pods_are_reached(k: &Kubectl, one: &Machine) {
     k.wait("condition=Complete", "job/client");
     let logs = k.ok(&["logs", "job/client"]);
     assert!(logs.starts_with(&"hello\n".repeat(4)), "{logs}");
-    // From a machine that is no node, and from the one that the Pod is not on.
+    // Use the node port from outside the cluster and from the node that does not run the Pod.
     for node in ["10.77.0.1", "10.77.0.2"] {
-        assert!(answer(node, 30_080).ends_with("hello\n"), "{node}");
+        assert!(http_get(node, 30_080).ends_with("hello\n"), "{node}");
     }
-    for own in ["127.0.0.1", "10.77.0.1"] {
-        let get = format!("exec 3<>/dev/tcp/{own}/30080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3");
-        let output = one.inside("timeout").args(["30", "bash", "-c", &get]).output().unwrap();
-        assert!(output.stdout.ends_with(b"hello\n"), "{own}: {output:?}");
+    for ip in ["127.0.0.1", "10.77.0.1"] {
+        let get = format!("exec 3<>/dev/tcp/{ip}/30080; printf 'GET / HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3");
+        let output = one.command("timeout").args(["30", "bash", "-c", &get]).output().unwrap();
+        assert!(output.stdout.ends_with(b"hello\n"), "{ip}: {output:?}");
     }
-    let own = k.jsonpath(&["pods", "-l", "job-name=client"], "{.items[0].status.podIP}");
-    let seen = k.ok(&["logs", "web"]);
-    assert!(seen.contains(&own), "a Pod is seen under its own address {own}: {seen}");
+    let ip = k.jsonpath(&["pods", "-l", "job-name=client"], "{.items[0].status.podIP}");
+    let observed = k.ok(&["logs", "web"]);
+    assert!(observed.contains(&ip), "the client Pod's source address {ip} must be preserved: {observed}");
     k.ok(&["delete", "--timeout=60s", "pod/web", "service/web", "job/client", "job/spread"]);
 }
 
-/// HTTP through the API server: to a Pod, to whatever is behind a Service, to a node's agent.
-fn passed_on(k: &Kubectl) {
-    let behind =
+/// Proxies HTTP through the API server to a Pod, a Service and a node's agent.
+fn check_proxy(k: &Kubectl) {
+    let endpoint =
         k.watch_until(&["endpoints", "--field-selector=metadata.name=web"], "{.subsets[*].addresses[*].ip}", |line| !line.is_empty());
-    assert!(behind.is_some());
+    assert!(endpoint.is_some());
     let raw = |path: &str| format!("--raw=/api/v1/namespaces/{}/{path}", k.namespace);
     for target in ["pods/web:8080", "services/web:80", "services/web"] {
         assert_eq!(k.ok(&["get", &raw(&format!("{target}/proxy/index.html"))]), "hello\n", "{target}");
     }
-    let refused = k.fails(&["get", &raw("pods/web:9/proxy/")]);
-    assert!(refused.contains("error trying to reach service"), "{refused}");
+    let stderr = k.fails(&["get", &raw("pods/web:9/proxy/")]);
+    assert!(stderr.contains("error trying to reach service"), "{stderr}");
     assert_eq!(k.ok(&["get", "--raw=/api/v1/nodes/two/proxy/healthz"]), "ok");
 }
 
-fn forwarded(k: &Kubectl) {
+fn check_port_forward(k: &Kubectl) {
     let mut child = k.command(&["port-forward", "pod/web", ":8080"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();
     BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let port: u16 = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).and_then(|port| port.parse().ok()).unwrap();
-    let answer = answer("127.0.0.1", port);
+    let response = http_get("127.0.0.1", port);
     child.kill().unwrap();
     child.wait().unwrap();
-    assert!(answer.ends_with("hello\n"), "{answer}");
+    assert!(response.ends_with("hello\n"), "{response}");
 }
 
-fn answer(address: &str, port: u16) -> String {
+fn http_get(address: &str, port: u16) -> String {
     let mut socket = std::net::TcpStream::connect((address, port)).unwrap();
     socket.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
     socket.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    socket.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Waits until the Job has a Pod that runs on the node.
-fn runs_on(k: &Kubectl, job: &str, node: &str) {
-    let what = ["pods", "-l", &format!("job-name={job}"), "--field-selector", &format!("spec.nodeName={node}")];
-    let seen = k.watch_until(&what, "{.status.phase}{.metadata.deletionTimestamp}", |line| line == "Running");
-    assert!(seen.is_some(), "no Pod of {job} runs on {node}: {}", k.ok(&["get", "pods,nodes", "-o", "wide"]));
+fn wait_until_running_on(k: &Kubectl, job: &str, node: &str) {
+    let selector = ["pods", "-l", &format!("job-name={job}"), "--field-selector", &format!("spec.nodeName={node}")];
+    let observed = k.watch_until(&selector, "{.status.phase}{.metadata.deletionTimestamp}", |line| line == "Running");
+    assert!(observed.is_some(), "no Pod of {job} runs on {node}: {}", k.ok(&["get", "pods,nodes", "-o", "wide"]));
 }
 
-/// The only Pod of a Job that runs on the node: its name, and the process of its container.
+/// Waits for the Job's only Pod to run on `node`, and returns its name and its container's PID.
 fn only_pod(k: &Kubectl, job: &str, node: &str, marker: &str) -> (String, i32) {
-    runs_on(k, job, node);
+    wait_until_running_on(k, job, node);
     let pod = k.jsonpath(&["pods", "-l", &format!("job-name={job}")], "{.items[*].metadata.name}");
-    // The program may be about to take the place of what started it.
+    // The container process may not have called exec yet.
     k.ok(&["exec", &pod, "--", "timeout", "30", "sh", "-c", &format!("until grep -q {marker} /proc/1/cmdline; do :; done")]);
-    let found = processes_with(marker);
-    assert_eq!(found.len(), 1, "processes of {marker}");
-    (pod, found[0])
+    let pids = processes_with(marker);
+    assert_eq!(pids.len(), 1, "processes of {marker}");
+    (pod, pids[0])
 }
 
-fn drained(k: &Kubectl) {
-    k.apply(&service("drained", &marker(1), &prefers("one")));
-    let (_, before) = only_pod(k, "drained", "one", &marker(1));
+fn check_drain(k: &Kubectl) {
+    k.apply(&long_running_job("drained", &marker(1), &preferred_affinity("one")));
+    let (_, container_pid) = only_pod(k, "drained", "one", &marker(1));
     k.ok(&["drain", "one", "--ignore-daemonsets", "--timeout=60s"]);
-    await_end(before, "the container of a drained Pod");
-    runs_on(k, "drained", "two");
+    wait_for_exit(container_pid, "the container of a drained Pod");
+    wait_until_running_on(k, "drained", "two");
     assert!(k.ok(&["get", "node", "one"]).contains("SchedulingDisabled"));
     k.ok(&["uncordon", "one"]);
     k.ok(&["delete", "--timeout=60s", "job", "drained"]);
 }
 
-/// The agent dies, its containers go on; what was replaced elsewhere ends when the agent is back.
-fn killed(k: &Kubectl, two: &mut Machine) {
-    k.apply(&service("killed", &marker(2), &prefers("two")));
-    let (pod, before) = only_pod(k, "killed", "two", &marker(2));
+/// Containers survive an agent crash. One whose Pod was replaced is stopped when the agent returns.
+fn check_agent_crash(k: &Kubectl, two: &mut TestHost) {
+    k.apply(&long_running_job("killed", &marker(2), &preferred_affinity("two")));
+    let (pod, container_pid) = only_pod(k, "killed", "two", &marker(2));
     two.kill_agent();
-    runs_on(k, "killed", "one");
-    assert!(processes_with(&marker(2)).contains(&before), "nobody is there to end it");
-    // The machine has its certificate: no token any more.
+    wait_until_running_on(k, "killed", "one");
+    assert!(processes_with(&marker(2)).contains(&container_pid), "the container must keep running without its agent");
+    // The agent has a client certificate, so it no longer needs the token.
     two.start_agent(&[]);
-    await_end(before, "the container whose Pod was replaced while the agent was away");
-    ready(k, "two");
-    one_pod_is_left(k, "killed", &pod);
+    wait_for_exit(container_pid, "the container whose Pod was replaced while the agent was down");
+    wait_until_ready(k, "two");
+    check_lost_pod_counted_once(k, "killed", &pod);
 }
 
-/// The cable is pulled; the same.
-fn cut_off(k: &Kubectl, one: &Machine) {
-    k.apply(&service("cut", &marker(3), &prefers("one")));
-    let (pod, before) = only_pod(k, "cut", "one", &marker(3));
-    one.connect(false);
-    runs_on(k, "cut", "two");
+/// Like `check_agent_crash`, but the node's link goes down instead.
+fn check_partition(k: &Kubectl, one: &TestHost) {
+    k.apply(&long_running_job("cut", &marker(3), &preferred_affinity("one")));
+    let (pod, container_pid) = only_pod(k, "cut", "one", &marker(3));
+    one.set_connected(false);
+    wait_until_running_on(k, "cut", "two");
     assert!(k.jsonpath(&["node", "one"], "{.status.conditions[?(@.type==\"Ready\")].status}") == "Unknown");
-    one.connect(true);
-    await_end(before, "the container whose Pod was replaced while the machine was cut off");
-    ready(k, "one");
-    one_pod_is_left(k, "cut", &pod);
+    one.set_connected(true);
+    wait_for_exit(container_pid, "the container whose Pod was replaced while the node was partitioned");
+    wait_until_ready(k, "one");
+    check_lost_pod_counted_once(k, "cut", &pod);
 }
 
-/// A Node that is deleted under a living agent comes back with the network that its Pods have, or other machines would not reach them.
-fn deleted(k: &Kubectl) {
+/// A Node deleted while its agent runs is recreated with the same Pod CIDR, so that its Pods stay
+/// reachable.
+fn check_node_deletion(k: &Kubectl) {
     let (uid, range) = (k.jsonpath(&["node", "two"], "{.metadata.uid}"), k.jsonpath(&["node", "two"], "{.spec.podCIDR}"));
     k.ok(&["delete", "node", "two"]);
-    let what = ["nodes", "--field-selector=metadata.name=two"];
-    let back = k.watch_until(&what, "{.metadata.uid} {.spec.podCIDR}", |line| !line.starts_with(&uid) && line.ends_with(&range));
-    assert!(back.is_some(), "node two is back without {range}");
+    let selector = ["nodes", "--field-selector=metadata.name=two"];
+    let recreated = k.watch_until(&selector, "{.metadata.uid} {.spec.podCIDR}", |line| !line.starts_with(&uid) && line.ends_with(&range));
+    assert!(recreated.is_some(), "node two was not recreated with {range}");
 }
 
-/// Another agent has taken the Node, and runs its Pods: they must not run twice.
-fn superseded(k: &Kubectl, one: &mut Machine) {
-    k.apply(&service("twice", &marker(4), &prefers("one")));
-    let (_, before) = only_pod(k, "twice", "one", &marker(4));
+/// When another agent takes over the Node, this one stops its containers and exits, so that no Pod
+/// runs twice.
+fn check_node_takeover(k: &Kubectl, one: &mut TestHost) {
+    k.apply(&long_running_job("twice", &marker(4), &preferred_affinity("one")));
+    let (_, container_pid) = only_pod(k, "twice", "one", &marker(4));
     k.ok(&["annotate", "--overwrite", "node", "one", "piecework.dev/agent=a clone"]);
-    await_end(before, "the container of a node that is another agent's");
+    wait_for_exit(container_pid, "the container on a node that another agent took over");
     assert_eq!(one.await_agent(), Some(1));
     k.ok(&["annotate", "node", "one", "piecework.dev/agent-"]);
     one.start_agent(&[]);
 }
 
-/// The agent that came back removes the Pod that was given up, which counts once.
-fn one_pod_is_left(k: &Kubectl, job: &str, lost: &str) {
+/// Checks that the recovered agent removes the evicted Pod, which counts as one failure.
+fn check_lost_pod_counted_once(k: &Kubectl, job: &str, lost: &str) {
     k.wait("delete", &format!("pod/{lost}"));
     k.wait("jsonpath={.status.failed}=1", &format!("job/{job}"));
     let status = object(k, &["job", job]);

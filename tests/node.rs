@@ -1,7 +1,7 @@
-//! What a node does about its machine, with real containers and real kubectl: room and process numbers that run out, the machine as an
-//! image.
+//! Tests how a node handles its host: disk and PID exhaustion, the host image and existing network
+//! configuration.
 //!
-//! In: a server with a small filesystem of its own, or few processes. Out: nothing. Never: uses up the machine's.
+//! Resources are exhausted only within a small filesystem or a cgroup, never on the host itself.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -13,12 +13,12 @@ use std::{
     process::Command,
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::object, sharing};
+use fixture::{Kubectl, PIECEWORK, Server, newest_kubectl, objects::object, with_host_path};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use piecework_harness::{host_test, main};
 use serde_json::Value;
 
-/// A filesystem in memory or in a file; it goes with this value.
+/// A small tmpfs or loop-mounted filesystem, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -43,24 +43,24 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Of two Pods the one that fills the disk, to the last byte, is evicted, and its Job goes on when there is room again.
+/// Of two Pods, only the one that fills the disk is evicted. Its Job continues once space is freed.
 #[host_test(Root)]
-fn a_full_disk() {
+fn evicts_pod_that_fills_the_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=300m,mode=0700");
     fixture::import_busybox(&disk.0);
     let arguments = ["--eviction-hard=nodefs.available<40%", "--eviction-pressure-transition-period=0s"];
     let mut server = Server::start_in(&disk.0, &arguments);
     let k = Kubectl::new(&newest_kubectl(), &server, "full");
-    let modest = fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000");
-    k.apply(&modest);
+    let bystander = fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000");
+    k.apply(&bystander);
     k.wait("jsonpath={.status.ready}=1", "job/modest");
-    // The second time it is content.
-    let mark = directory.path().join("mark");
-    fs::create_dir(&mark).unwrap();
+    // The replacement Pod sees the marker file and succeeds.
+    let shared_dir = directory.path().join("mark");
+    fs::create_dir(&shared_dir).unwrap();
     let script = "test -e /mark/seen && exit 0; touch /mark/seen; echo > /small; cat /dev/zero > /scratch/big; sleep 100000";
     let rules = "  podFailurePolicy:\n    rules:\n    - action: Ignore\n      onPodConditions: [{type: DisruptionTarget}]\n";
-    let greedy = sharing(&mark, "/mark", &fixture::job("greedy", rules, "Never", script))
+    let greedy = with_host_path(&shared_dir, "/mark", &fixture::job("greedy", rules, "Never", script))
         .replace("volumes: [", "volumes: [{name: scratch, emptyDir: {}}, ")
         .replace("volumeMounts: [", "volumeMounts: [{name: scratch, mountPath: /scratch}, ");
     k.apply(&greedy);
@@ -78,10 +78,10 @@ fn a_full_disk() {
     let conditions = evicted["status"]["conditions"].as_array().unwrap();
     let target = conditions.iter().find(|condition| condition["type"] == "DisruptionTarget").unwrap();
     assert_eq!((&target["status"], &target["reason"]), (&"True".into(), &"TerminationByKubelet".into()));
-    let modest = object(&k, &["pods", "-l", "job-name=modest"]);
-    assert_eq!((modest["items"].as_array().unwrap().len(), &modest["items"][0]["status"]["phase"]), (1, &"Running".into()), "{modest:#}");
+    let bystander = object(&k, &["pods", "-l", "job-name=modest"]);
+    assert_eq!((bystander["items"].as_array().unwrap().len(), &bystander["items"][0]["status"]["phase"]), (1, &"Running".into()), "{bystander:#}");
     let node = object(&k, &["nodes"]);
-    assert_eq!(node["items"][0]["spec"]["taints"], Value::Null, "the room is back: {node:#}");
+    assert_eq!(node["items"][0]["spec"]["taints"], Value::Null, "disk pressure should have cleared: {node:#}");
     let events = k.ok(&["get", "events", "-A"]);
     for reason in ["EvictionThresholdMet", "NodeHasDiskPressure", "NodeHasNoDiskPressure", "Evicted"] {
         assert!(events.contains(reason), "{reason}: {events}");
@@ -89,9 +89,9 @@ fn a_full_disk() {
     server.stop();
 }
 
-/// Logs of Pods that have ended make room, and the Pod that runs stays.
+/// Logs of finished Pods are deleted to free space, and the running Pod is not evicted.
 #[host_test(Root)]
-fn a_disk_full_of_logs() {
+fn reclaims_logs_before_evicting() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
     fixture::import_busybox(&disk.0);
@@ -106,9 +106,9 @@ fn a_disk_full_of_logs() {
     k.wait("jsonpath={.status.ready}=1", "job/running");
     k.wait("condition=complete", "job/quiet");
     k.wait("condition=complete", "job/loud");
-    let room = nix::sys::statvfs::statvfs(&disk.0).unwrap();
-    let filling = room.blocks_available() * room.fragment_size() - (7 << 20);
-    fs::write(disk.0.join("filling"), vec![0; usize::try_from(filling).unwrap()]).unwrap();
+    let stats = nix::sys::statvfs::statvfs(&disk.0).unwrap();
+    let filler = stats.blocks_available() * stats.fragment_size() - (7 << 20);
+    fs::write(disk.0.join("filling"), vec![0; usize::try_from(filler).unwrap()]).unwrap();
     k.wait("condition=DiskPressure", "node/here");
     k.wait("condition=DiskPressure=false", "node/here");
     assert!(k.fails(&["logs", "job/loud"]).contains("is not on this node"));
@@ -117,48 +117,49 @@ fn a_disk_full_of_logs() {
     server.stop();
 }
 
-/// With no room for its log, nor for anybody's complaints, a container still ends as it does: its Job is complete when there is room again.
+/// A container keeps running when neither its log nor the server's can be written. Its Job
+/// completes once space is freed.
 #[host_test(Root)]
-fn a_disk_without_any_room() {
+fn container_survives_a_full_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    // Too small for the store to take room for its log in advance.
+    // Too small for the store to preallocate its write-ahead log.
     let disk = SmallDisk::new(directory.path().join("data"), "size=40m,mode=0700");
     // The server's standard error goes there too.
     symlink(disk.0.join("log"), directory.path().join("data.log")).unwrap();
     fixture::import_busybox(&disk.0);
-    // With any threshold the Pod would be evicted, if the node happened to look while the disk is full.
+    // With any threshold, the Pod could be evicted while the disk is full.
     let mut server = Server::start_in(&disk.0, &["--eviction-hard="]);
     let k = Kubectl::new(&newest_kubectl(), &server, "no-room");
-    let (go, said) = (directory.path().join("go"), directory.path().join("said"));
-    assert!(Command::new("mkfifo").args([&go, &said]).status().unwrap().success());
-    // A shim that ends takes its container along, so the last word does not come then.
+    let (go, reply) = (directory.path().join("go"), directory.path().join("said"));
+    assert!(Command::new("mkfifo").args([&go, &reply]).status().unwrap().success());
+    // If the shim exited, the container would be killed and never write `alive`.
     let script = "cat /mark/go; echo lost; sleep 0.5; echo alive > /mark/said";
-    let manifest = sharing(directory.path(), "/mark", &fixture::job("late", "  backoffLimit: 0\n", "Never", script));
+    let manifest = with_host_path(directory.path(), "/mark", &fixture::job("late", "  backoffLimit: 0\n", "Never", script));
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/late");
-    let filling = disk.0.join("filling");
-    let full = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(&filling).unwrap()).unwrap_err();
+    let filler = disk.0.join("filling");
+    let full = std::io::copy(&mut std::io::repeat(0), &mut fs::File::create(&filler).unwrap()).unwrap_err();
     assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
-    let refused = k.fails(&["create", "configmap", "large", &format!("--from-literal=key={}", "x".repeat(100_000))]);
-    assert!(refused.contains("database or disk is full"), "{refused}");
+    let stderr = k.fails(&["create", "configmap", "large", &format!("--from-literal=key={}", "x".repeat(100_000))]);
+    assert!(stderr.contains("database or disk is full"), "{stderr}");
     fs::write(&go, "go\n").unwrap();
-    let heard = Command::new("timeout").arg("60").arg("cat").arg(&said).output().unwrap();
-    assert_eq!(String::from_utf8_lossy(&heard.stdout), "alive\n");
-    fs::remove_file(&filling).unwrap();
+    let output = Command::new("timeout").arg("60").arg("cat").arg(&reply).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "alive\n");
+    fs::remove_file(&filler).unwrap();
     k.wait("condition=complete", "job/late");
     server.stop();
 }
 
-/// Only a server that runs can make room.
+/// The server must start, because only a running server can free space.
 #[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
-fn a_server_that_was_killed_starts_on_a_full_disk() {
+fn killed_server_restarts_on_a_full_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let disk = SmallDisk::ext4(directory.path().join("data"), "200m");
     let mut server = Server::start_in(&disk.0, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "restart");
     k.ok(&["create", "configmap", "old"]);
     server.kill();
-    // Large files leave a few blocks.
+    // Large writes leave a few blocks free, so continue with smaller ones.
     for (number, bytes) in (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024)))) {
         let mut file = fs::File::create(disk.0.join(format!("filling-{number}"))).unwrap();
         while std::io::Write::write_all(&mut file, &vec![0; bytes]).and_then(|()| file.sync_data()).is_ok() {}
@@ -172,46 +173,46 @@ fn a_server_that_was_killed_starts_on_a_full_disk() {
     server.stop();
 }
 
-/// A Pod that starts processes without end gets nine tenths of the machine's numbers at most, and is evicted; its neighbour stays. Only the
-/// server is told that there are so few.
+/// A Pod that keeps forking gets at most 90% of the PIDs and is evicted, while another Pod keeps
+/// running. Only the server sees the lowered `pid_max`.
 #[host_test(Root)]
-fn a_pod_that_forks_without_end() {
+fn evicts_pod_that_exhausts_pids() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let [data, told, mark] = ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
+    let [data, pid_max_file, shared_dir] = ["data", "pid_max", "mark"].map(|name| directory.path().join(name));
     let load = fs::read_to_string("/proc/loadavg").unwrap();
-    let numbers = 2 * load.split(['/', ' ']).nth(4).unwrap().parse::<u64>().unwrap() + 1000;
-    fs::write(&told, numbers.to_string()).unwrap();
-    fs::create_dir(&mark).unwrap();
+    let pid_max = 2 * load.split(['/', ' ']).nth(4).unwrap().parse::<u64>().unwrap() + 1000;
+    fs::write(&pid_max_file, pid_max.to_string()).unwrap();
+    fs::create_dir(&shared_dir).unwrap();
     fixture::import_busybox(&data);
     let mut command = Command::new("unshare");
     command
         .args(["--mount", "sh", "-c", r#"mount --bind "$0" /proc/sys/kernel/pid_max && exec "$@""#])
-        .arg(&told)
+        .arg(&pid_max_file)
         .args([PIECEWORK, "server"]);
     let mut server = Server::launch(command, &data, "127.0.0.1:0", &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "forks");
     k.apply(&fixture::job("modest", "  backoffLimit: 0\n", "Never", "sleep 100000"));
     k.wait("jsonpath={.status.ready}=1", "job/modest");
-    let script = format!("(for n in $(seq {numbers}); do sleep 100000 & echo >> /mark/forks; done); exec sleep 100000");
-    k.apply(&sharing(&mark, "/mark", &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script)));
+    let script = format!("(for n in $(seq {pid_max}); do sleep 100000 & echo >> /mark/forks; done); exec sleep 100000");
+    k.apply(&with_host_path(&shared_dir, "/mark", &fixture::job("greedy", "  backoffLimit: 0\n", "Never", &script)));
     k.wait("condition=failed", "job/greedy");
     let message = k.jsonpath(&["pods", "-l", "job-name=greedy"], "{.items[0].status.message}");
     assert!(message.starts_with("The node was low on resource: pids. "), "{message}");
-    let forks = mark.join("forks").metadata().unwrap().len();
-    assert!(forks <= numbers - numbers / 10, "{forks} of {numbers}");
+    let forks = shared_dir.join("forks").metadata().unwrap().len();
+    assert!(forks <= pid_max - pid_max / 10, "{forks} of {pid_max}");
     assert_eq!(k.jsonpath(&["pods", "-l", "job-name=modest"], "{.items[0].status.phase}"), "Running");
     server.stop();
 }
 
-/// A cgroup that limits the processes and threads of whoever is in it; it goes with this value.
-struct Processes(PathBuf);
+/// A cgroup that limits its members' processes and threads, removed on drop.
+struct PidsCgroup(PathBuf);
 
-impl Processes {
+impl PidsCgroup {
     fn new() -> Self {
         let root = ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"].into_iter().map(Path::new).find(|root| root.exists()).unwrap();
-        let place = root.join(format!("piecework-test-{}", std::process::id()));
-        fs::create_dir(&place).unwrap();
-        Processes(place)
+        let path = root.join(format!("piecework-test-{}", std::process::id()));
+        fs::create_dir(&path).unwrap();
+        PidsCgroup(path)
     }
 
     fn write(&self, file: &str, value: &str) {
@@ -219,39 +220,41 @@ impl Processes {
     }
 }
 
-impl Drop for Processes {
+impl Drop for PidsCgroup {
     fn drop(&mut self) {
         let _ = fs::remove_dir(&self.0);
     }
 }
 
-/// While somebody else has all process numbers, for longer than an idle thread lives, the server works with the threads that it has.
+/// The server keeps working with its existing threads while no PID is available for longer than the
+/// idle thread timeout.
 #[host_test(Root)]
-fn no_thread_can_be_started() {
-    let processes = Processes::new();
+fn works_when_no_thread_can_be_spawned() {
+    let cgroup = PidsCgroup::new();
     let mut server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "no-thread");
     k.apply(&fixture::job("early", "  backoffLimit: 0\n", "Never", "true"));
     k.wait("condition=complete", "job/early");
-    processes.write("cgroup.procs", &server.pid().to_string());
-    processes.write("pids.max", "0");
-    // The first is the Lease as it is; it is renewed every ten seconds.
-    let mut seen = 0;
+    cgroup.write("cgroup.procs", &server.pid().to_string());
+    cgroup.write("pids.max", "0");
+    // The first line is the current Lease, which is renewed every ten seconds.
+    let mut updates = 0;
     let renewed = k.watch_until(&["leases", "--namespace=kube-node-lease"], "{.spec.renewTime}", |_| {
-        seen += 1;
-        seen == 4
+        updates += 1;
+        updates == 4
     });
     assert!(renewed.is_some(), "{}", server.log());
     k.apply(&fixture::job("late", "  backoffLimit: 0\n", "Never", "echo alive"));
     k.wait("condition=complete", "job/late");
     assert_eq!(k.ok(&["logs", "job/late"]).trim(), "alive");
-    processes.write("pids.max", "max");
+    cgroup.write("pids.max", "max");
     server.stop();
 }
 
-/// The machine's programs run without any image, change nothing, and see nothing of the server; without the flag they do not run.
+/// The host image runs the host's binaries without modifying the host or exposing the data
+/// directory. It requires `--allow-host-image`.
 #[host_test(Root)]
-fn the_machine_as_an_image() {
+fn runs_the_host_image() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var/tmp").unwrap();
     // Not below /var/tmp, which is hidden anyway.
     let data = tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var").unwrap();
@@ -266,7 +269,7 @@ fn the_machine_as_an_image() {
     k.wait("condition=complete", "job/perl");
     assert_eq!(k.ok(&["logs", "job/perl"]), "hidden\nchanged\n42\n");
     assert!(fs::exists("/etc/passwd").unwrap() && fs::exists("/usr/bin/env").unwrap() && !fs::exists("/etc/piecework-test").unwrap());
-    // What has changed since somebody looked is seen by the next.
+    // Each new Pod sees the host's current files.
     let (file, next) = (data.path().join("file"), data.path().join("next"));
     for content in ["none", "one", "two"] {
         let pod = format!("sees-{content}");
@@ -279,8 +282,8 @@ fn the_machine_as_an_image() {
     }
     k.ok(&["create", "namespace", "guarded"]);
     k.ok(&["label", "namespace", "guarded", "pod-security.kubernetes.io/enforce=baseline"]);
-    let refused = k.fails(&["run", "-n", "guarded", "x", "--image=piecework.dev/host", "--restart=Never"]);
-    assert!(refused.contains("host image (container \"x\" must not use the image piecework.dev/host)"), "{refused}");
+    let stderr = k.fails(&["run", "-n", "guarded", "x", "--image=piecework.dev/host", "--restart=Never"]);
+    assert!(stderr.contains("host image (container \"x\" must not use the image piecework.dev/host)"), "{stderr}");
     server.stop();
     drop(server);
 
@@ -289,25 +292,25 @@ fn the_machine_as_an_image() {
     k.ok(&["run", "off", "--image=piecework.dev/host", "--restart=Never", "--", "true"]);
     k.wait("jsonpath={.status.containerStatuses[0].state.waiting.reason}=ErrImagePull", "pod/off");
     let message = k.jsonpath(&["pod", "off"], "{.status.containerStatuses[0].state.waiting.message}");
-    assert!(message.contains("unless it is started with --allow-host-image"), "{message}");
+    assert!(message.contains("enable it with --allow-host-image"), "{message}");
     k.wait("jsonpath={.status.containerStatuses[0].state.waiting.reason}=ImagePullBackOff", "pod/off");
     server.stop();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains("host-image") || !mounts.contains(state.to_str().unwrap()), "{mounts}");
 }
 
-/// Beside dnsmasq, which listens on all addresses, and beside the node of another cluster.
+/// Simulates dnsmasq listening on all addresses, and the route of another cluster's node.
 #[host_test(Root)]
-fn the_machine_has_a_resolver_and_routes() {
+fn coexists_with_host_resolver_and_routes() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");
     fixture::import_busybox(&data);
-    // Of this thread, and of what it starts: from here on no package can be had.
+    // Applies to this thread and its children. No package can be downloaded after this.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
     let network = "ip link set lo up; ip link add one type veth peer name two; ip link set one up; ip link set two up; \
                    ip address add 192.0.2.1/24 dev one; ip route add 10.250.0.0/22 via 192.0.2.2 proto 112";
     assert!(Command::new("sh").args(["-ec", network]).status().unwrap().success());
-    let _taken = (std::net::UdpSocket::bind("0.0.0.0:53").unwrap(), std::net::TcpListener::bind("0.0.0.0:53").unwrap());
+    let _dns_sockets = (std::net::UdpSocket::bind("0.0.0.0:53").unwrap(), std::net::TcpListener::bind("0.0.0.0:53").unwrap());
     let server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "names");
     for (name, network) in [("asks", ""), ("on-host", "hostNetwork: true\n      dnsPolicy: ClusterFirstWithHostNet\n      ")] {
@@ -315,6 +318,6 @@ fn the_machine_has_a_resolver_and_routes() {
         k.apply(&job.replace("restartPolicy:", &format!("{network}restartPolicy:")));
         k.wait("condition=complete", &format!("job/{name}"));
     }
-    // The route of a node that runs beside this one is not this one's to remove.
+    // The other node's route must not be removed.
     assert!(!Command::new("ip").args(["route", "show", "proto", "112"]).output().unwrap().stdout.is_empty());
 }

@@ -1,5 +1,5 @@
-//! What a Pod's own fields promise, seen from outside: init containers, sidecars, probes, hooks, restart rules, with real containers and
-//! real kubectl.
+//! End-to-end tests of Pod features, such as init containers, sidecars, probes, hooks, restart
+//! rules and volumes, with real containers and kubectl.
 #![allow(clippy::unwrap_used)]
 
 #[path = "pods/compat.rs"]
@@ -23,14 +23,14 @@ const CHECKS: &[(&str, Check)] = &[
     ("init containers and a sidecar", init_containers_and_a_sidecar),
     ("an init container that fails", failing_init_container),
     ("readiness and liveness", readiness_and_liveness),
-    ("hooks and probes that run programs", programs),
-    ("a probe that its container takes along", probe_at_the_end),
+    ("exec hooks and probes", exec_hooks_and_probes),
+    ("probe interrupted by container exit", probe_interrupted_by_exit),
     ("restart rules", restart_rules),
-    ("parts of volumes", parts_of_volumes),
+    ("volume subpaths", volume_subpaths),
     ("volumes within a ConfigMap", nested_volumes),
-    ("ends that others get in the way of", disturbed_ends),
+    ("exits that race with sidecars, hooks and probes", racing_exits),
     ("directories of any depth", deep_directories),
-    ("files that come and change", files_of_a_config_map),
+    ("ConfigMap volume updates", config_map_volume_updates),
     ("claims", claims),
     ("containers: etc files", containers::etc_files_are_shared),
     #[cfg(target_arch = "x86_64")]
@@ -38,21 +38,21 @@ const CHECKS: &[(&str, Check)] = &[
     ("containers: image volumes", containers::image_volumes_are_node_directories),
     ("containers: open files", containers::open_files_follow_the_node),
     ("containers: out of memory", containers::an_oom_kill_ends_the_container),
-    ("a claim for each Pod", own_claims),
-    ("resources and groups of the whole Pod", whole_pod),
-    ("Services that stand for something else", services_for_others),
-    ("a log of many files", long_log),
-    ("what a node refuses and evicts", refused_and_evicted),
-    ("fields that are wrong", wrong_fields),
+    ("ephemeral volume claims", ephemeral_claims),
+    ("Pod-level resources and groups", pod_level_settings),
+    ("ExternalName and selectorless Services", external_name_service),
+    ("rotated logs", rotated_logs),
+    ("node admission and eviction", admission_and_eviction),
+    ("invalid fields", invalid_fields),
 ];
 
-/// Open files that the server may have: plenty for these Pods, but fewer than `deep_directories` has levels. A removal that keeps one open
-/// for each does not get through.
-const OPEN_FILES: u64 = 2_000;
+/// The server's file descriptor limit. It is lower than the depth in `deep_directories`, so a
+/// removal that holds one descriptor per level fails.
+const MAX_OPEN_FILES: u64 = 2_000;
 
 fn main() {
     let start = |_: &str| {
-        setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES, OPEN_FILES).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, MAX_OPEN_FILES, MAX_OPEN_FILES).unwrap();
         let server = Server::start();
         server.import("../tests/cases/containers/with-volume-image");
         server
@@ -95,11 +95,11 @@ fn init_containers_and_a_sidecar(k: &Kubectl) {
         ),
         container("last", "until grep -q side /shared/order; do sleep 0.1; done; echo last >> /shared/order", MOUNT),
     ];
-    // All of them have one /dev/shm.
+    // All containers share /dev/shm.
     let app = container("app", "cat /dev/shm/next >> /shared/order", MOUNT);
     k.apply(&job("order", "Never", &init, &[app], SHARED));
     k.wait("condition=complete", "job/order");
-    // The sidecar ended after the app, with a code that counts for nothing, and its log tells the order.
+    // The sidecar exits after the app, and its exit code is ignored. Its log shows the order.
     let pod = pod(k, "order");
     let name = pod["metadata"]["name"].as_str().unwrap();
     assert_eq!(k.ok(&["logs", name, "-c", "side"]), "first\nside\nlast\napp\nside ends\n");
@@ -115,9 +115,9 @@ fn failing_init_container(k: &Kubectl) {
     let row = k.ok(&["get", "pods", "-l", "job-name=fails", "--no-headers"]);
     assert!(row.contains("Init:Error") && row.contains("0/1"), "{row}");
     assert_eq!(pod(k, "fails")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
-    // OnFailure tries again; until then the Pod is Pending.
-    let twice = container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", MOUNT);
-    k.apply(&job("again", "OnFailure", &[twice], &[container("app", "true", "")], SHARED));
+    // With OnFailure the init container is restarted while the Pod stays Pending.
+    let fails_once = container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", MOUNT);
+    k.apply(&job("again", "OnFailure", &[fails_once], &[container("app", "true", "")], SHARED));
     k.wait("condition=complete", "job/again");
     assert_eq!(pod(k, "again")["status"]["initContainerStatuses"][0]["restartCount"], 1);
 }
@@ -128,7 +128,8 @@ fn readiness_and_liveness(k: &Kubectl) {
                   livenessProbe: {httpGet: {port: 8080, path: /live}, periodSeconds: 1, failureThreshold: 2}\n        \
                   startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 60}\n        \
                   ports: [{name: web, containerPort: 8080}]\n";
-    // The second container changes what the first one serves: when it is asked for readiness often enough, and when it is ready.
+    // After a failed readiness probe, the second container makes readiness pass and later makes
+    // liveness fail.
     let steps = "until grep -q response:404 /shared/log; do sleep 0.2; done; echo ok > /shared/ready; sleep 3; rm /shared/live; sleep 300";
     let web = container("web", serve, &format!("{probes}{MOUNT}"));
     let changes = container("changes", steps, MOUNT);
@@ -137,18 +138,18 @@ fn readiness_and_liveness(k: &Kubectl) {
     let name = pod(k, "probed")["metadata"]["name"].as_str().unwrap().to_owned();
     k.wait("jsonpath={.status.containerStatuses[?(@.name==\"web\")].restartCount}=1", &format!("pod/{name}"));
     let events = k.ok(&["get", "events", "-o", "jsonpath={range .items[*]}{.reason}: {.message}{\"\\n\"}{end}"]);
-    for wanted in [
+    for expected in [
         "Unhealthy: Readiness probe failed: HTTP probe failed with statuscode: 404",
         "Unhealthy: Liveness probe failed: HTTP probe failed with statuscode: 404",
         "Killing: Container web failed liveness probe, will be restarted",
     ] {
-        assert!(events.contains(wanted), "{wanted} is not in {events}");
+        assert!(events.contains(expected), "{expected} is not in {events}");
     }
     k.ok(&["delete", "job", "probed", "--timeout=60s"]);
 }
 
-fn probe_at_the_end(k: &Kubectl) {
-    // In its first period no probe counts.
+fn probe_interrupted_by_exit(k: &Kubectl) {
+    // Probe results in the first period are ignored.
     let probe = "        livenessProbe: {exec: {command: [sh, -c, 'touch /probed; sleep 300']}, timeoutSeconds: 300, failureThreshold: 1, \
                  initialDelaySeconds: 2, periodSeconds: 1}\n";
     let job = job("just-probed", "OnFailure", &[], &[container("app", "until test -e /probed; do sleep 0.1; done", probe)], "");
@@ -157,7 +158,7 @@ fn probe_at_the_end(k: &Kubectl) {
     assert_eq!(k.ok(&["get", "pods", "-l", "job-name=just-probed", "-o", "jsonpath={.items[*]..restartCount}"]), "0 0 0 0");
 }
 
-fn programs(k: &Kubectl) {
+fn exec_hooks_and_probes(k: &Kubectl) {
     let extra = "        readinessProbe: {exec: {command: [test, -e, /shared/started]}, periodSeconds: 1}\n        \
                  lifecycle:\n          postStart: {exec: {command: [sh, -c, '(sleep 1; echo late; touch /shared/started; sleep 1000) &']}}\n          \
                  preStop: {exec: {command: [sh, -c, 'echo stopping > /proc/1/fd/1']}}\n";
@@ -168,7 +169,7 @@ fn programs(k: &Kubectl) {
     let name = pod(k, "hooked")["metadata"]["name"].as_str().unwrap().to_owned();
     let mut log = k.command(&["logs", "-f", &name]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(log.stdout.take().unwrap()).lines().map(Result::unwrap);
-    // Only now is it certain that the log is followed.
+    // The first line proves that kubectl is following the log.
     assert_eq!(lines.next().as_deref(), Some("begins"));
     k.ok(&["delete", "job", "hooked", "--timeout=60s"]);
     assert_eq!(lines.collect::<Vec<_>>(), ["stopping", "ends"]);
@@ -176,7 +177,7 @@ fn programs(k: &Kubectl) {
 }
 
 fn restart_rules(k: &Kubectl) {
-    // A second run finds what the first one left in memory.
+    // /dev/shm survives a container restart.
     let script = "test -e /dev/shm/seen && exit 0; touch /dev/shm/seen; exit 42";
     let rules = "        restartPolicy: Never\n        restartPolicyRules: [{action: Restart, exitCodes: {operator: In, values: [42]}}]\n";
     let manifest = job("rules", "Never", &[], &[container("app", script, rules)], "");
@@ -187,23 +188,23 @@ fn restart_rules(k: &Kubectl) {
     assert_eq!((&status["restartCount"], &status["lastState"]["terminated"]["exitCode"]), (&Value::from(1), &Value::from(42)));
 }
 
-fn wrong_fields(k: &Kubectl) {
+fn invalid_fields(k: &Kubectl) {
     let both = "        livenessProbe: {httpGet: {port: 80}, tcpSocket: {port: 80}}\n";
     let hook = "        lifecycle: {preStop: {sleep: {seconds: 6}}}\n";
     let manifest = job("wrong", "Never", &[container("i", "true", hook)], &[container("app", "true", &format!("{both}{hook}"))], "");
     let output = k.with_manifest(&["create", "-f", "-"], &manifest);
-    let said = text(&output);
+    let message = text(&output);
     assert!(!output.status.success());
-    for wanted in [
+    for expected in [
         "spec.template.spec.containers[0].livenessProbe.tcpSocket: Forbidden: may not specify more than 1 handler type",
         "spec.template.spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers without restartPolicy=Always",
         "must be non-negative and less than terminationGracePeriodSeconds (5)",
     ] {
-        assert!(said.contains(wanted), "{wanted} is not in {said}");
+        assert!(message.contains(expected), "{expected} is not in {message}");
     }
 }
 
-fn parts_of_volumes(k: &Kubectl) {
+fn volume_subpaths(k: &Kubectl) {
     let volumes = "      securityContext: {fsGroup: 4711, runAsUser: 1000}\n      \
                    volumes: [{name: shared, emptyDir: {}}, {name: memory, emptyDir: {medium: Memory, sizeLimit: 64Ki}}]\n";
     let mounts = "        env: [{name: WHO, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}]\n        \
@@ -212,7 +213,7 @@ fn parts_of_volumes(k: &Kubectl) {
     let script = "echo 1 > /part/x; echo 2 > /named/y; cd /all; cat a/b/x $WHO/y; id -G; stat -c %g:%a /memory; \
                   dd if=/dev/zero of=/memory/f bs=1k count=128 2>/dev/null || echo full; ln -s /etc /all/out; ln -s /all/a /all/inside";
     let first = container("first", script, mounts);
-    // The first container has put a link out of the volume where the second one mounts.
+    // The first container leaves a symlink that escapes the volume at the second one's subPath.
     let second = container("second", "cat /part/passwd", "        volumeMounts: [{name: shared, mountPath: /part, subPath: out}]\n");
     k.apply(&job("parts", "Never", &[first], &[second], volumes));
     let name = pod(k, "parts")["metadata"]["name"].as_str().unwrap().to_owned();
@@ -220,7 +221,7 @@ fn parts_of_volumes(k: &Kubectl) {
     let pod = pod(k, "parts");
     assert_eq!(k.ok(&["logs", &name, "-c", "first"]), "1\n2\n0 4711\n4711:2777\nfull\n");
     let message = pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
-    assert!(message.contains("subPath leads out of its volume"), "{message}");
+    assert!(message.contains("subPath escapes its volume"), "{message}");
 }
 
 fn nested_volumes(k: &Kubectl) {
@@ -236,19 +237,19 @@ fn nested_volumes(k: &Kubectl) {
     assert_eq!(k.ok(&["logs", "job/nested"]), "valuevalue/var/run/secrets/kubernetes.io/serviceaccount/token\n");
 }
 
-fn disturbed_ends(k: &Kubectl) {
-    // A sidecar goes on writing into the output of a container that has ended.
+fn racing_exits(k: &Kubectl) {
+    // A sidecar keeps writing to the stdout of a container that has exited.
     let flood = "until [ -s /shared/pid ]; do sleep 0.1; done; exec 3>/proc/$(cat /shared/pid)/fd/1; touch /shared/begun; exec yes >&3";
     let side = container("side", flood, &format!("{MOUNT}        restartPolicy: Always\n"));
     let app = container("app", "echo $$$$ > /shared/pid; until [ -e /shared/begun ]; do sleep 0.1; done", MOUNT);
     k.apply(&job("flooded", "Never", &[side], &[app], &format!("{SHARED}      shareProcessNamespace: true\n")));
-    // A hook ends with its container, which has done its work.
+    // A hook is still running when its container exits successfully.
     let hook = "        lifecycle: {postStart: {exec: {command: [sh, -c, 'touch /hooked; exec sleep 600']}}}\n";
     k.apply(&job("hooked", "OnFailure", &[], &[container("app", "until [ -e /hooked ]; do sleep 0.1; done", hook)], ""));
-    // A container ends well each time that its probe has it ended.
+    // A container exits with 0 each time its liveness probe terminates it.
     let probe = "        livenessProbe: {exec: {command: ['false']}, periodSeconds: 1, failureThreshold: 1}\n";
-    let polite = job("polite", "OnFailure", &[], &[container("app", "trap 'exit 0' TERM; while :; do sleep 0.1; done", probe)], "");
-    k.apply(&polite.replace("backoffLimit: 3", "backoffLimit: 1"));
+    let exits_on_sigterm = job("polite", "OnFailure", &[], &[container("app", "trap 'exit 0' TERM; while :; do sleep 0.1; done", probe)], "");
+    k.apply(&exits_on_sigterm.replace("backoffLimit: 3", "backoffLimit: 1"));
     k.wait("condition=failed", "job/polite");
     k.wait("condition=complete", "job/flooded");
     k.wait("condition=complete", "job/hooked");
@@ -256,30 +257,30 @@ fn disturbed_ends(k: &Kubectl) {
 }
 
 fn deep_directories(k: &Kubectl) {
-    // Five hundred at a time: no path is long enough for all.
+    // Nest 500 levels at a time to stay within PATH_MAX.
     let script = "cd /shared; d=$(printf 'd/%.0s' $(seq 500)); mkdir t; i=0; \
                   while [ $i -lt 5 ]; do mkdir -p n/$d && mv t n/${d}t && mv n t || exit 1; i=$((i+1)); done";
     k.apply(&job("deep", "Never", &[], &[container("app", script, MOUNT)], SHARED));
     k.wait("condition=complete", "job/deep");
     let name = pod(k, "deep")["metadata"]["name"].as_str().unwrap().to_owned();
     k.ok(&["delete", "job", "deep", "--timeout=60s"]);
-    // The Pod's object goes last, after its volumes.
+    // The Pod object is deleted only after its volumes.
     k.wait("delete", &format!("pod/{name}"));
 }
 
-/// Waited for while it is missing, and followed while the container runs.
-fn files_of_a_config_map(k: &Kubectl) {
+/// The Pod waits for a missing ConfigMap and sees updates while it runs.
+fn config_map_volume_updates(k: &Kubectl) {
     let volumes = "      volumes: [{name: shared, configMap: {name: late}}]\n";
     let script = "cat /shared/file; until grep -q two /shared/file; do sleep 0.1; done; cat /shared/file";
     k.apply(&job("follows", "Never", &[], &[container("app", script, MOUNT)], volumes));
-    let wanted = "FailedMount MountVolume.SetUp failed for volume \"shared\" : configmap \"late\" not found";
-    assert!(k.watch_until(&["events"], "{.reason} {.message}", |line| line == wanted).is_some());
+    let expected = "FailedMount MountVolume.SetUp failed for volume \"shared\" : configmap \"late\" not found";
+    assert!(k.watch_until(&["events"], "{.reason} {.message}", |line| line == expected).is_some());
     let name = pod(k, "follows")["metadata"]["name"].as_str().unwrap().to_owned();
     k.wait("jsonpath={.status.containerStatuses[0].state.waiting.reason}=ContainerCreating", &format!("pod/{name}"));
     k.apply("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: late}\ndata: {file: \"one\\n\"}\n");
     k.wait("jsonpath={.status.ready}=1", "job/follows");
     k.ok(&["patch", "configmap", "late", "-p", "{\"data\":{\"file\":\"two\\n\"}}"]);
-    // A change of the Pod's metadata is a reason to look; without one it may take half a minute.
+    // A Pod metadata change triggers a refresh, which could otherwise take 30 seconds.
     k.ok(&["annotate", "pod", &name, "look=now"]);
     k.wait("condition=complete", "job/follows");
     assert_eq!(k.ok(&["logs", &name]), "one\ntwo\n");
@@ -306,7 +307,7 @@ fn claims(k: &Kubectl) {
     assert_eq!(cells[..6], ["data", "Bound", volume.as_str(), "1Gi", "RWO", "local"]);
     let path = object(k, &["pv", &volume])["spec"]["hostPath"]["path"].as_str().unwrap().to_owned();
     assert_eq!(std::fs::read_to_string(format!("{path}/file")).unwrap(), "kept\n");
-    // A Pod that asks for what is not there waits, and says why.
+    // A Pod with a missing claim stays unscheduled and reports why.
     k.apply(&job(
         "absent",
         "Never",
@@ -318,7 +319,8 @@ fn claims(k: &Kubectl) {
     let name = pod(k, "absent")["metadata"]["name"].as_str().unwrap().to_owned();
     let expected = "0/1 nodes are available: persistentvolumeclaim \"none\" not found. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.";
     k.wait(&format!("{message}={expected}"), &format!("pod/{name}"));
-    // It stays while Pods name it, also those that have ended. With the claim go the volume and its directory, whichever was deleted first.
+    // A claim is protected while any Pod references it, even a finished one. The volume and its
+    // directory are removed with the claim, regardless of deletion order.
     k.ok(&["delete", "pv", &volume, "--wait=false"]);
     k.ok(&["delete", "pvc", "data", "--wait=false"]);
     assert!(std::path::Path::new(&path).exists());
@@ -328,7 +330,7 @@ fn claims(k: &Kubectl) {
     assert!(!std::path::Path::new(&path).exists());
 }
 
-fn own_claims(k: &Kubectl) {
+fn ephemeral_claims(k: &Kubectl) {
     let claim = "{spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}";
     let volumes = format!("      volumes: [{{name: shared, ephemeral: {{volumeClaimTemplate: {claim}}}}}]\n");
     let manifest = job("scratch", "Never", &[], &[container("app", "mkdir /shared/first", MOUNT)], &volumes);
@@ -344,7 +346,7 @@ fn own_claims(k: &Kubectl) {
     }
 }
 
-fn whole_pod(k: &Kubectl) {
+fn pod_level_settings(k: &Kubectl) {
     let pod_fields = "      resources: {limits: {cpu: 500m, memory: 64Mi}}\n      \
         securityContext: {supplementalGroups: [7], supplementalGroupsPolicy: Strict, appArmorProfile: {type: Unconfined}}\n";
     let variable = "        env: [{name: MOST, valueFrom: {resourceFieldRef: {resource: limits.memory, divisor: 1Mi}}}]\n";
@@ -355,27 +357,27 @@ fn whole_pod(k: &Kubectl) {
     assert_eq!(pod(k, "whole")["status"]["qosClass"], "Guaranteed");
 }
 
-/// An alias of a Service whose Endpoints are written by hand.
-fn services_for_others(k: &Kubectl) {
-    let serves = container("app", "echo found > /tmp/index.html; exec httpd -f -p 8080 -h /tmp", "");
-    k.apply(&job("behind", "Never", &[], &[serves], ""));
+/// Resolves an ExternalName Service that points to a Service with manual Endpoints.
+fn external_name_service(k: &Kubectl) {
+    let server = container("app", "echo found > /tmp/index.html; exec httpd -f -p 8080 -h /tmp", "");
+    k.apply(&job("behind", "Never", &[], &[server], ""));
     k.wait("jsonpath={.status.ready}=1", "job/behind");
-    let behind = pod(k, "behind");
-    let [address, namespace] = [&behind["status"]["podIP"], &behind["metadata"]["namespace"]].map(|text| text.as_str().unwrap());
+    let backend = pod(k, "behind");
+    let [address, namespace] = [&backend["status"]["podIP"], &backend["metadata"]["namespace"]].map(|text| text.as_str().unwrap());
     k.apply(&format!(
         "---\n{{apiVersion: v1, kind: Service, metadata: {{name: manual}}, spec: {{ports: [{{port: 80}}]}}}}\n---\n\
          {{apiVersion: v1, kind: Endpoints, metadata: {{name: manual}}, subsets: [{{addresses: [{{ip: {address}}}], ports: [{{port: 8080}}]}}]}}\n"
     ));
     k.ok(&["create", "service", "externalname", "alias", "--external-name", &format!("manual.{namespace}.svc.cluster.local")]);
-    let asks =
+    let client =
         container("app", r"until printf 'GET / HTTP/1.0\r\n\r\n' | nc -w 2 alias 80 2>/dev/null | grep -x found; do sleep 0.2; done", "");
-    k.apply(&job("asks", "Never", &[], &[asks], ""));
+    k.apply(&job("asks", "Never", &[], &[client], ""));
     k.wait("condition=complete", "job/asks");
     assert_eq!(k.ok(&["logs", "job/asks"]), "found\n");
 }
 
-/// Three files of 10 MiB and some, read as one.
-fn long_log(k: &Kubectl) {
+/// Reads a log that spans more than three 10 MiB files.
+fn rotated_logs(k: &Kubectl) {
     let script = "sleep 2; i=0; while [ $i -lt 340 ]; do yes $(printf %1023d $i | tr ' ' x) | head -n 100; i=$((i+1)); done; echo end";
     k.apply(&job("chatty", "Never", &[], &[container("app", script, "")], ""));
     k.wait("jsonpath={.status.ready}=1", "job/chatty");
@@ -390,8 +392,8 @@ fn long_log(k: &Kubectl) {
     assert!(expected.ends_with(&long) && long.lines().count() == 20_001, "{}", long.lines().count());
 }
 
-fn refused_and_evicted(k: &Kubectl) {
-    // Bound by hand, so that no scheduler has looked whether it fits.
+fn admission_and_eviction(k: &Kubectl) {
+    // Set `nodeName` to bypass the scheduler's resource check.
     let node = k.jsonpath(&["nodes"], "{.items[0].metadata.name}");
     k.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: huge}}\nspec:\n  nodeName: {node}\n  restartPolicy: Never\n  containers:\n  \
@@ -411,7 +413,7 @@ fn refused_and_evicted(k: &Kubectl) {
     let pod = pod(k, "greedy");
     assert_eq!((&pod["status"]["phase"], &pod["status"]["reason"]), (&Value::from("Failed"), &Value::from("Evicted")));
     assert_eq!(pod["status"]["message"], "Usage of EmptyDir volume \"shared\" exceeds the limit \"1Mi\". ");
-    // It is to blame itself, unlike one that leaves because the node is short of something (`tests/node.rs`).
+    // Exceeding its own limit is not a disruption, unlike node pressure (`tests/node.rs`).
     let conditions = pod["status"]["conditions"].as_array().unwrap();
     assert!(conditions.iter().all(|condition| condition["type"] != "DisruptionTarget"), "{conditions:?}");
 }

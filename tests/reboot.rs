@@ -65,7 +65,7 @@ fn server(directory: &Path) {
         let (mut server, k) = start_server(directory, &[GRACE]);
         start_cases(&k, &CASES, |_, manifest| manifest);
         server.terminate();
-        assert!(!server.log().contains("containers run on"));
+        assert!(!server.log().contains("containers are still running"));
     });
     boot(directory, || {
         let (_server, k) = start_server(directory, &[]);

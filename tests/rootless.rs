@@ -1,4 +1,5 @@
-//! Containers of an ordinary user: a server whose containers outlive it, and `piecework run` for somebody without ids of his own.
+//! Tests rootless mode: a server whose containers survive its restart, and `piecework run` with and
+//! without subordinate IDs.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -15,29 +16,29 @@ use fixture::{Kubectl, Server, busybox_layout, job, newest_kubectl, text};
 use piecework_harness::{host_test, main};
 use tempfile::TempDir;
 
-/// `nobody`, whom every machine knows.
+/// The UID of `nobody`, which exists on every host.
 const USER: u32 = 65_534;
 
-struct Place {
+struct RootlessEnv {
     directory: TempDir,
 }
 
-impl Place {
-    /// `ids`: what `/etc/subuid` says.
-    fn new(ids: &str) -> Self {
+impl RootlessEnv {
+    /// `subuid` is the content of `/etc/subuid`.
+    fn new(subuid: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
         let path = directory.path();
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-        fs::write(path.join("ids"), ids).unwrap();
+        fs::write(path.join("ids"), subuid).unwrap();
         let program = path.join("piecework");
         fixture::copy_program(&program);
         fs::create_dir(path.join("home")).unwrap();
         fs::create_dir(path.join("tun")).unwrap();
         chown(path.join("home"), Some(USER), Some(USER)).unwrap();
-        let place = Self { directory };
-        let imported = place.piecework(&["image", "import", "--data-dir"]).arg(place.data()).arg(place.layout()).output().unwrap();
+        let env = Self { directory };
+        let imported = env.piecework(&["image", "import", "--data-dir"]).arg(env.data()).arg(env.layout()).output().unwrap();
         assert!(imported.status.success(), "{}", text(&imported));
-        place
+        env
     }
 
     fn path(&self) -> &Path {
@@ -48,12 +49,12 @@ impl Place {
         self.path().join("home/data")
     }
 
-    /// The image, where the user can read it.
+    /// Copies the image layout to where the user can read it.
     fn layout(&self) -> std::path::PathBuf {
         let copy = self.path().join("layout");
         let copied = Command::new("cp").arg("-r").arg(busybox_layout()).arg(&copy).status().unwrap();
-        let opened = Command::new("chmod").args(["-R", "a+rX"]).arg(&copy).status().unwrap();
-        assert!(copied.success() && opened.success());
+        let chmod = Command::new("chmod").args(["-R", "a+rX"]).arg(&copy).status().unwrap();
+        assert!(copied.success() && chmod.success());
         copy
     }
 
@@ -71,7 +72,7 @@ impl Place {
         self.piecework(&["run", "--data-dir"]).arg(self.data()).arg(file).output().unwrap()
     }
 
-    fn nothing_is_left(&self) {
+    fn assert_no_leaks(&self) {
         assert!(!self.data().join("namespaces.json").exists());
         let program = self.path().join("piecework");
         for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -81,43 +82,43 @@ impl Place {
     }
 }
 
-/// A cgroup that a service manager has given to the user.
-struct Delegated {
+/// A cgroup delegated to the user, as a service manager would do.
+struct DelegatedCgroup {
     name: String,
 }
 
-impl Delegated {
-    fn to(place: &Place) -> Self {
+impl DelegatedCgroup {
+    fn new(env: &RootlessEnv) -> Self {
         let name = format!("piecework-test-{}.service", std::process::id());
-        fs::write(place.path().join("cgroup"), &name).unwrap();
+        fs::write(env.path().join("cgroup"), &name).unwrap();
         Self { name }
     }
 
-    /// What was made in it, from the top: the machine may have its version 2 beside version 1.
-    fn content(&self) -> Vec<String> {
-        let top = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"].map(|top| Path::new(top).join(&self.name));
-        let Some(top) = top.into_iter().find(|top| top.exists()) else { return Vec::new() };
-        let children = fs::read_dir(top).unwrap().flatten().filter(|entry| entry.path().is_dir());
+    /// Returns the paths of the child cgroups. On a hybrid host, cgroup v2 is mounted at `unified`.
+    fn children(&self) -> Vec<String> {
+        let root = ["/sys/fs/cgroup/unified", "/sys/fs/cgroup"].map(|root| Path::new(root).join(&self.name));
+        let Some(root) = root.into_iter().find(|root| root.exists()) else { return Vec::new() };
+        let children = fs::read_dir(root).unwrap().flatten().filter(|entry| entry.path().is_dir());
         children.map(|entry| entry.path().to_str().unwrap().to_owned()).collect()
     }
 }
 
-impl Drop for Delegated {
+impl Drop for DelegatedCgroup {
     fn drop(&mut self) {
-        for child in self.content() {
+        for child in self.children() {
             let _ = fs::remove_dir(&child);
             let _ = fs::remove_dir(Path::new(&child).parent().unwrap());
         }
     }
 }
 
-/// An address beyond the Pods' network where somebody answers.
-struct Outside {
+/// An HTTP server outside the Pod network.
+struct ExternalServer {
     address: std::net::SocketAddr,
 }
 
-impl Outside {
-    /// Of a network for documentation.
+impl ExternalServer {
+    /// From a range reserved for documentation (RFC 5737).
     const ADDRESS: &str = "198.51.100.78";
 
     fn new() -> Self {
@@ -127,7 +128,7 @@ impl Outside {
         let address = listener.local_addr().unwrap();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
-                // All of the request, and its end: to close with something unread resets the connection.
+                // Read to EOF, because closing with unread data resets the connection.
                 let request = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
                 request.for_each(drop);
                 let _ = stream.write_all(b"HTTP/1.0 200 OK\r\n\r\noutside\n");
@@ -139,16 +140,16 @@ impl Outside {
     }
 }
 
-impl Drop for Outside {
+impl Drop for ExternalServer {
     fn drop(&mut self) {
         let _ = Command::new("ip").args(["address", "delete", &format!("{}/32", Self::ADDRESS), "dev", "lo"]).status();
     }
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
-fn a_server_of_an_ordinary_user_and_its_containers() {
-    let place = Place::new("nobody:200000:65536\n");
-    let start = || Server::launch(place.piecework(&["server"]), &place.data(), "127.0.0.1:0", &[]);
+fn rootless_server_runs_containers_across_a_restart() {
+    let env = RootlessEnv::new("nobody:200000:65536\n");
+    let start = || Server::launch(env.piecework(&["server"]), &env.data(), "127.0.0.1:0", &[]);
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.apply(
@@ -159,15 +160,15 @@ fn a_server_of_an_ordinary_user_and_its_containers() {
         "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}}",
     );
     kubectl.ok(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"]);
-    let outside = Outside::new();
-    // Another user inside, files of a group, names and Services, the API and the world.
+    let external = ExternalServer::new();
+    // Covers runAsUser, fsGroup, DNS, Services, the API server and external traffic.
     let script = "id -u; ls -ldn /v | cut -d ' ' -f 1; until wget -q -O - http://web; do :; done; test -s /var/run/secrets/kubernetes.io/serviceaccount/token && echo token; \
                   wget -q -O - http://kubernetes:443 2>&1 | grep -c response; wget -q -O - http://OUTSIDE; until test -e /v/end; do :; done";
     let spec = "securityContext: {runAsUser: 1000, fsGroup: 2000}, volumes: [{name: v, emptyDir: {}}]";
     let manifest = format!(
         "{{apiVersion: batch/v1, kind: Job, metadata: {{name: user}}, spec: {{template: {{spec: {{restartPolicy: Never, {spec}, containers: [{{name: c, image: busybox, \
          command: [sh, -c, {}], volumeMounts: [{{name: v, mountPath: /v}}]}}]}}}}}}}}",
-        serde_json::to_string(&script.replace("OUTSIDE", &outside.address.to_string())).unwrap()
+        serde_json::to_string(&script.replace("OUTSIDE", &external.address.to_string())).unwrap()
     );
     kubectl.apply(&manifest);
     kubectl.ok(&["wait", "--for=condition=Ready", "pod", "-l", "job-name=user", "--timeout=60s"]);
@@ -175,58 +176,58 @@ fn a_server_of_an_ordinary_user_and_its_containers() {
     let mut server = start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     let pod = kubectl.jsonpath(&["pods", "-l", "job-name=user"], "{.items[*].metadata.name}");
-    // The container can end, and `touch` with it, before that has said that it is done.
+    // The container may exit and kill `touch` before it reports success.
     let touched = kubectl.output(&["exec", &pod, "--", "touch", "/v/end"]);
     assert!(matches!(touched.status.code(), Some(0 | 137)), "{}", text(&touched));
     kubectl.ok(&["wait", "--for=condition=Complete", "job/user", "--timeout=60s"]);
     assert_eq!(kubectl.ok(&["logs", &pod]), "1000\ndrwxrwsrwx\nserved\ntoken\n1\noutside\n");
     assert_eq!(kubectl.jsonpath(&["job", "user"], "{.status.succeeded} {.status.failed}"), "1 ");
     server.stop();
-    place.nothing_is_left();
+    env.assert_no_leaks();
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
-fn somebody_without_ids_has_containers_of_root() {
-    let place = Place::new("");
-    let output = place.run(&job("hello", "", "Never", "id -u; wc -l < /proc/self/uid_map"));
+fn only_uid_0_is_available_without_subordinate_ids() {
+    let env = RootlessEnv::new("");
+    let output = env.run(&job("hello", "", "Never", "id -u; wc -l < /proc/self/uid_map"));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "0\n1\n", "{}", text(&output));
-    let refused = place.run(
+    let rejected = env.run(
         &job("other", "  backoffLimit: 0\n", "Never", "id")
             .replace("      containers:", "      securityContext: {runAsUser: 7}\n      containers:"),
     );
-    assert_eq!(refused.status.code(), Some(1), "{}", text(&refused));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("/etc/subuid"), "{}", text(&refused));
-    place.nothing_is_left();
+    assert_eq!(rejected.status.code(), Some(1), "{}", text(&rejected));
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("/etc/subuid"), "{}", text(&rejected));
+    env.assert_no_leaks();
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
-fn a_service_of_an_ordinary_user_has_cgroups() {
-    let place = Place::new("nobody:200000:65536\n");
-    let delegated = Delegated::to(&place);
-    // Only with a cgroup can what the container leaves running be ended with it.
+fn uses_a_delegated_cgroup() {
+    let env = RootlessEnv::new("nobody:200000:65536\n");
+    let delegated = DelegatedCgroup::new(&env);
+    // Killing a container's leftover processes requires a cgroup.
     let manifest = job("hello", "", "Never", "sleep 100000 & ps -o comm | head -n 2 | tail -n 1; cat /proc/self/cgroup | tail -n 1");
-    let output = place.run(&manifest.replace("      containers:", "      shareProcessNamespace: true\n      containers:"));
+    let output = env.run(&manifest.replace("      containers:", "      shareProcessNamespace: true\n      containers:"));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "pause\n0::/\n", "{}", text(&output));
-    let left: Vec<_> = delegated.content().into_iter().filter(|child| !child.ends_with("/piecework-server")).collect();
-    assert!(left.is_empty(), "{left:?}");
-    place.nothing_is_left();
+    let leftovers: Vec<_> = delegated.children().into_iter().filter(|child| !child.ends_with("/piecework-server")).collect();
+    assert!(leftovers.is_empty(), "{leftovers:?}");
+    env.assert_no_leaks();
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn rootless_containers_pass_the_container_cases() {
-    let place = Place::new("nobody:200000:65536\n");
+    let env = RootlessEnv::new("nobody:200000:65536\n");
     let cases = fixture::repository().join("tests/cases/containers");
-    let layout = place.path().join("with-volume");
+    let layout = env.path().join("with-volume");
     let built = Command::new(cases.join("with-volume-image")).arg(&layout).output().unwrap();
     assert!(built.status.success(), "{}", text(&built));
-    let imported = place.piecework(&["image", "import", "--data-dir"]).arg(place.data()).arg(layout).output().unwrap();
+    let imported = env.piecework(&["image", "import", "--data-dir"]).arg(env.data()).arg(layout).output().unwrap();
     assert!(imported.status.success(), "{}", text(&imported));
     let i386 = cfg!(target_arch = "x86_64").then_some("i386-calls");
     for name in ["sidecar-resolver", "image-volume", "image-volume-content", "open-files"].into_iter().chain(i386) {
-        let output = place.run(&fs::read_to_string(cases.join(format!("{name}.yaml"))).unwrap());
+        let output = env.run(&fs::read_to_string(cases.join(format!("{name}.yaml"))).unwrap());
         assert!(output.status.success(), "{name}: {}", text(&output));
     }
-    place.nothing_is_left();
+    env.assert_no_leaks();
 }

@@ -1,4 +1,4 @@
-//! The server as a process: its one-line errors, who is let in, and that a crash loses and repeats nothing.
+//! Tests the server process: startup errors, authentication and crash recovery.
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
@@ -12,14 +12,14 @@ use std::{
     process::{Command, Stdio},
 };
 
-use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, sharing, text};
+use fixture::{Kubectl, PIECEWORK, Server, import_busybox, job, newest_kubectl, with_host_path, text};
 use piecework_harness::{host_test, main};
 use piecework_runtime::linux::state::checksum;
 
-/// Runs a server that must refuse to start; returns its one line.
-fn refusal(arguments: &[&str], uid: Option<u32>) -> String {
-    // Somebody else may not be allowed to enter the directory of this checkout.
-    let programs = reachable_by_all();
+/// Runs a server that must fail to start, and returns its one-line error.
+fn startup_error(arguments: &[&str], uid: Option<u32>) -> String {
+    // Another user may not have access to the checkout.
+    let programs = world_writable_tempdir();
     let program = programs.path().join("piecework");
     match uid {
         Some(_) => fixture::copy_program(&program),
@@ -32,39 +32,39 @@ fn refusal(arguments: &[&str], uid: Option<u32>) -> String {
     }
     let output = command.output().unwrap();
     assert!(!output.status.success(), "{}", text(&output));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(said.trim_end().lines().count(), 1, "more than one line: {said}");
-    said
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(stderr.trim_end().lines().count(), 1, "more than one line: {stderr}");
+    stderr
 }
 
-fn reachable_by_all() -> tempfile::TempDir {
+fn world_writable_tempdir() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o777)).unwrap();
     directory
 }
 
 #[host_test(Root)]
-fn a_port_in_use_is_one_line() {
-    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+fn reports_port_in_use() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let address = taken.local_addr().unwrap().to_string();
-    let said = refusal(&["--data-dir", directory.path().to_str().unwrap(), "--listen", &address], None);
-    assert!(said.contains(&address) && said.contains("in use") && said.contains("--listen"), "{said}");
+    let address = listener.local_addr().unwrap().to_string();
+    let stderr = startup_error(&["--data-dir", directory.path().to_str().unwrap(), "--listen", &address], None);
+    assert!(stderr.contains(&address) && stderr.contains("in use") && stderr.contains("--listen"), "{stderr}");
 }
 
 #[host_test(Root)]
-fn an_unusable_data_directory_is_one_line() {
+fn reports_unusable_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("file");
     fs::write(&file, "").unwrap();
-    let said = refusal(&["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"], None);
-    assert!(said.contains("--data-dir") && said.contains("file"), "{said}");
-    let said = refusal(&["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"], None);
-    assert!(said.contains("--data-dir"), "{said}");
+    let stderr = startup_error(&["--data-dir", file.to_str().unwrap(), "--listen", "127.0.0.1:0"], None);
+    assert!(stderr.contains("--data-dir") && stderr.contains("file"), "{stderr}");
+    let stderr = startup_error(&["--data-dir", "/proc/nothing/here", "--listen", "127.0.0.1:0"], None);
+    assert!(stderr.contains("--data-dir"), "{stderr}");
 }
 
 #[host_test]
-fn a_store_of_a_newer_version_is_one_line_and_stays_as_it_is() {
+fn rejects_newer_store_without_modifying_it() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     Server::start_in(&data, &["--no-agent"]).stop();
@@ -73,34 +73,34 @@ fn a_store_of_a_newer_version_is_one_line_and_stays_as_it_is() {
     // `user_version` in the header of an SQLite file.
     bytes[60..64].copy_from_slice(&99_u32.to_be_bytes());
     fs::write(&file, &bytes).unwrap();
-    let said = refusal(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"], None);
-    assert!(said.contains("newer piecework") && said.contains("99"), "{said}");
+    let stderr = startup_error(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"], None);
+    assert!(stderr.contains("newer piecework") && stderr.contains("99"), "{stderr}");
     assert!(fs::read(&file).unwrap() == bytes);
 }
 
 #[host_test(Root)]
-fn a_read_only_data_directory_is_one_line() {
+fn reports_read_only_data_directory() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     Server::start_in(&data, &["--no-agent"]).stop();
     let script = r#"mount --bind -o ro "$1" "$1" && exec "$0" server --listen 127.0.0.1:0 --data-dir "$1""#;
     let output = Command::new("unshare").args(["--mount", "sh", "-c", script, PIECEWORK]).arg(&data).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.trim().lines().count() == 1, "{said}");
-    assert!(said.contains("Read-only file system") && said.contains(data.to_str().unwrap()), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.trim().lines().count() == 1, "{stderr}");
+    assert!(stderr.contains("Read-only file system") && stderr.contains(data.to_str().unwrap()), "{stderr}");
 }
 
 #[host_test]
-fn a_data_directory_in_use_is_one_line() {
+fn reports_data_directory_in_use() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let _server = Server::start_in(&data, &["--no-agent"]);
-    let said = refusal(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"], None);
-    assert!(said.contains("in use by another server"), "{said}");
+    let stderr = startup_error(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--no-agent"], None);
+    assert!(stderr.contains("in use by another server"), "{stderr}");
 }
 
 #[host_test(Root)]
-fn the_pods_of_a_directory_stay_those_of_its_node() {
+fn data_directory_keeps_its_node_name() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     import_busybox(&data);
@@ -111,30 +111,30 @@ fn the_pods_of_a_directory_stay_those_of_its_node() {
     let second = Command::new(PIECEWORK).args(["agent", "--server", &server.url, "--data-dir"]).arg(&data).output().unwrap();
     assert!(text(&second).contains("in use by another server or agent"), "{}", text(&second));
     server.kill();
-    let said = refusal(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--node-name=second"], None);
-    assert!(said.contains("--node-name first"), "{said}");
-    // As after a change of the host name.
+    let stderr = startup_error(&["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--node-name=second"], None);
+    assert!(stderr.contains("--node-name first"), "{stderr}");
+    // The stored name is used even though the hostname differs.
     let server = Server::start_in(&data, &[]);
     assert_eq!(Kubectl::new(&newest_kubectl(), &server, "default").ok(&["logs", "job/done"]), "kept\n");
 }
 
 #[host_test(Root)]
-fn missing_privileges_are_one_line() {
-    let directory = reachable_by_all();
+fn reports_missing_privileges() {
+    let directory = world_writable_tempdir();
     let data = directory.path().join("data");
-    // Containers need no root any more (tests/without_root.rs); other people's networks do.
-    let wish = ["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--cni-conf-dir", "/etc/cni/net.d"];
-    let said = refusal(&wish, Some(65534));
-    assert!(said.contains("--cni-conf-dir needs root"), "{said}");
+    // Containers can run rootless (tests/rootless.rs), but CNI plugins need root.
+    let arguments = ["--data-dir", data.to_str().unwrap(), "--listen", "127.0.0.1:0", "--cni-conf-dir", "/etc/cni/net.d"];
+    let stderr = startup_error(&arguments, Some(65534));
+    assert!(stderr.contains("--cni-conf-dir needs root"), "{stderr}");
 }
 
-/// In a company's shell, where the web is behind a proxy, and with a list of kubeconfigs of which one is missing.
+/// Covers a corporate `HTTPS_PROXY`, and a `KUBECONFIG` list with a missing file.
 #[host_test]
-fn the_verbs_find_their_server() {
+fn client_commands_find_the_server() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-    let known = server.kubeconfig().to_str().unwrap().to_owned();
-    for (kubeconfig, proxy) in [(known.clone(), "http://proxy.example:3128"), (format!("/nonexistent/first:{known}"), "")] {
+    let existing = server.kubeconfig().to_str().unwrap().to_owned();
+    for (kubeconfig, proxy) in [(existing.clone(), "http://proxy.example:3128"), (format!("/nonexistent/first:{existing}"), "")] {
         let mut command = Command::new(PIECEWORK);
         command.args(["get", "namespace", "default", "-o", "name"]).env("KUBECONFIG", &kubeconfig).env("HTTPS_PROXY", proxy);
         let output = command.output().unwrap();
@@ -144,27 +144,27 @@ fn the_verbs_find_their_server() {
     }
 }
 
-/// The server says "come back in a second" for ever, and its user has to hear why.
+/// A full store responds with 429 indefinitely, so the client must give up and show the reason.
 #[host_test]
-fn the_verbs_tell_of_a_full_store() {
+fn client_commands_report_a_full_store() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers", "--store-limit=1Mi"]);
-    // Stored twice, also as what was last applied: three fill the store.
+    // The last-applied annotation doubles each object's size, so three fill the store.
     let (manifest, data) = (directory.path().join("maps.yaml"), "x".repeat(200 << 10));
     let map = |name: &str| format!("---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a: {data}}}}}\n");
     fs::write(&manifest, ["a", "b", "c", "too-many"].map(map).concat()).unwrap();
     let output = Command::new(PIECEWORK).args(["apply", "-f"]).arg(manifest).env("KUBECONFIG", server.kubeconfig()).output().unwrap();
     assert!(!output.status.success() && text(&output).contains("--store-limit"), "{}", text(&output));
-    // Counted, not timed: the first try, and ten more.
+    // One attempt and ten retries.
     let metrics = Kubectl::new(&newest_kubectl(), &server, "default").ok(&["get", "--raw", "/metrics"]);
-    let refused = metrics.lines().find(|line| line.starts_with("apiserver_request_total") && line.contains("code=\"429\""));
-    assert_eq!(refused.and_then(|line| line.rsplit(' ').next()), Some("11"), "{metrics}");
+    let rejected = metrics.lines().find(|line| line.starts_with("apiserver_request_total") && line.contains("code=\"429\""));
+    assert_eq!(rejected.and_then(|line| line.rsplit(' ').next()), Some("11"), "{metrics}");
 }
 
-/// Who has no home needs none, and hears which file is missing.
+/// The error names the missing file even if `HOME` is unset.
 #[host_test(Root)]
 fn a_missing_kubeconfig_is_named() {
-    let programs = reachable_by_all();
+    let programs = world_writable_tempdir();
     let program = programs.path().join("piecework");
     fixture::copy_program(&program);
     let mut command = Command::new(program);
@@ -174,17 +174,17 @@ fn a_missing_kubeconfig_is_named() {
 }
 
 #[host_test]
-fn a_full_disk_under_the_output_is_one_line() {
+fn handles_write_errors_on_stdout() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let _server = Server::start_in(&data, &["--no-agent"]);
     let backup = directory.path().join("backup");
-    // What was only to be told is done all the same.
+    // A command whose output is only informational still succeeds.
     for (arguments, code, lines) in [(vec!["kubeconfig"], 1, 1), (vec!["store", "backup", backup.to_str().unwrap()], 0, 0)] {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
         let output = Command::new(PIECEWORK).args(&arguments).arg("--data-dir").arg(&data).stdout(full).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).lines().count();
-        assert_eq!((output.status.code(), said), (Some(code), lines), "{arguments:?}: {}", text(&output));
+        let stderr_lines = String::from_utf8_lossy(&output.stderr).lines().count();
+        assert_eq!((output.status.code(), stderr_lines), (Some(code), lines), "{arguments:?}: {}", text(&output));
     }
     assert!(backup.exists());
 }
@@ -206,7 +206,7 @@ fn the_data_directory_and_the_kubeconfig_are_private() {
 }
 
 #[host_test]
-fn only_known_certificates_get_in() {
+fn requires_a_trusted_client_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
     let other = Server::start_in(&directory.path().join("other"), &["--no-agent"]);
@@ -232,18 +232,18 @@ fn only_known_certificates_get_in() {
     for path in ["/healthz", "/livez", "/readyz"] {
         assert_eq!(anonymous(path), "ok200", "{path}");
     }
-    // What upstream's role system:public-info-viewer shows to everybody, and nothing else.
+    // Anonymous access is limited to upstream's system:public-info-viewer role.
     assert!(anonymous("/version").ends_with("200"), "{}", anonymous("/version"));
     for path in ["/api/v1/namespaces", "/apis", "/openapi/v3", "/metrics", "/api/v1/namespaces/default/secrets", "/nowhere"] {
-        let said = anonymous(path);
-        assert!(said.contains("system:anonymous") && said.ends_with("403"), "{path}: {said}");
+        let response = anonymous(path);
+        assert!(response.contains("system:anonymous") && response.ends_with("403"), "{path}: {response}");
     }
     assert!(raw(&server.kubeconfig(), "/api/v1/namespaces").status.success());
     let output = raw(&other.kubeconfig(), "/api/v1/namespaces");
     assert!(!output.status.success() && text(&output).contains("certificate"), "another CA's server: {}", text(&output));
 }
 
-/// `kill -9` while objects are created as fast as they can be: all that was acknowledged is there afterwards.
+/// Kills the server during a burst of creates. Every acknowledged object must exist afterwards.
 #[host_test]
 fn a_crash_loses_no_acknowledged_write() {
     let directory = tempfile::tempdir().unwrap();
@@ -271,38 +271,38 @@ fn a_crash_loses_no_acknowledged_write() {
         child.wait().unwrap();
     }
     let server = Server::start_in(&data, &["--no-agent", "--no-controllers"]);
-    let there = Kubectl::new(&newest_kubectl(), &server, "default").ok(&["get", "configmaps", "-o", "name"]);
-    let missing: Vec<_> = acknowledged.iter().filter(|name| !there.lines().any(|line| line == *name)).collect();
+    let existing = Kubectl::new(&newest_kubectl(), &server, "default").ok(&["get", "configmaps", "-o", "name"]);
+    let missing: Vec<_> = acknowledged.iter().filter(|name| !existing.lines().any(|line| line == *name)).collect();
     assert!(acknowledged.len() >= 390 && missing.is_empty(), "{} acknowledged, missing: {missing:?}", acknowledged.len());
 }
 
-/// Containers outlive a killed server, and none runs twice.
+/// Containers survive a killed server, and none runs twice.
 ///
-/// An Indexed Job of `count` Pods that all run at once. Each leaves a line for every start, counts into its log until it is released, says
-/// so, and ends with a code of its own. The even ones are released while no server is there, the others when the next server has seen
-/// that only they still run.
+/// All Pods of an Indexed Job run at once. Each records its start, logs a counter until it is
+/// released, and exits with a code derived from its index. Even indexes are released while the
+/// server is down, odd ones after the restarted server has caught up.
 #[host_test(Root)]
 fn a_crash_under_two_hundred_containers_loses_nothing() {
     let count: usize = 200;
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
     fs::create_dir(&shared).unwrap();
-    let ended = shared.join("ended");
-    nix::unistd::mkfifo(&ended, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
-    // Open at both ends, so that nobody who writes has to wait.
-    let said = fs::OpenOptions::new().read(true).write(true).open(&ended).unwrap();
+    let fifo_path = shared.join("ended");
+    nix::unistd::mkfifo(&fifo_path, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
+    // Open both ends so that writers never block.
+    let fifo = fs::OpenOptions::new().read(true).write(true).open(&fifo_path).unwrap();
     import_busybox(&data);
     let mut server = Server::start_in(&data, &[]);
     let script = "n=$JOB_COMPLETION_INDEX; echo start >> /shared/$n.starts; i=0; \
                   until test -e /shared/release.$((n % 2)); do echo $i; i=$((i + 1)); sleep 0.5; done; echo last $i; echo $n > /shared/ended; exit $((n % 3))";
     let spec = format!("  completions: {count}\n  parallelism: {count}\n  completionMode: Indexed\n  backoffLimitPerIndex: 0\n");
-    let manifest = sharing(&shared, "/shared", &job("many", &spec, "Never", script));
+    let manifest = with_host_path(&shared, "/shared", &job("many", &spec, "Never", script));
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     k.apply(&manifest);
     k.wait(&format!("jsonpath={{.status.ready}}={count}"), "job/many");
     server.kill();
     fs::write(shared.join("release.0"), "").unwrap();
-    let mut lines = BufReader::new(said).lines().map(Result::unwrap);
+    let mut lines = BufReader::new(fifo).lines().map(Result::unwrap);
     assert!(lines.by_ref().take(count.div_ceil(2)).all(|line| line.parse::<usize>().unwrap() % 2 == 0));
     let mut server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
@@ -313,7 +313,7 @@ fn a_crash_under_two_hundred_containers_loses_nothing() {
     assert_eq!(k.jsonpath(&["job", "many"], "{.status.succeeded} {.status.failed}"), format!("{expected} {}", count - expected));
     let pods: serde_json::Value = serde_json::from_str(&k.ok(&["get", "pods", "-l", "job-name=many", "-o", "json"])).unwrap();
     let pods = pods["items"].as_array().unwrap();
-    assert_eq!(pods.len(), count, "none was replaced");
+    assert_eq!(pods.len(), count, "no Pod may be replaced");
     for pod in pods {
         let index: usize = pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"].as_str().unwrap().parse().unwrap();
         assert_eq!(fs::read_to_string(shared.join(format!("{index}.starts"))).unwrap(), "start\n", "{index} ran more than once");
@@ -321,21 +321,21 @@ fn a_crash_under_two_hundred_containers_loses_nothing() {
         assert_eq!(*code, index % 3, "{index}");
         let log = k.ok(&["logs", pod["metadata"]["name"].as_str().unwrap()]);
         let last = log.lines().count() - 1;
-        let whole: String = (0..last).map(|number| format!("{number}\n")).chain([format!("last {last}\n")]).collect();
-        assert_eq!(log, whole, "{index}");
+        let expected_log: String = (0..last).map(|number| format!("{number}\n")).chain([format!("last {last}\n")]).collect();
+        assert_eq!(log, expected_log, "{index}");
     }
     k.ok(&["delete", "jobs", "--all"]);
     server.stop();
 }
 
-/// Everything that a reboot takes: all processes of the server, shims and containers; the state in memory; the boot that durable records
-/// name.
+/// Simulates a reboot: kills the server, shims and containers, drops the tmpfs state and changes
+/// the boot ID in durable records.
 fn reboot(server: &mut Server) {
     let runtime = server.data.join("runtime");
     server.kill();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
-        // Shims write to the log of the spawner that made them; their containers end with them.
+        // Shims inherit the spawner's log as stderr. Killing a shim also kills its container.
         if fs::read_link(entry.path().join("fd/2")).is_ok_and(|log| log.starts_with(&runtime)) {
             let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
         }
@@ -346,7 +346,7 @@ fn reboot(server: &mut Server) {
     for entry in fs::read_dir(runtime.join("intents")).unwrap() {
         let path = entry.unwrap().path();
         let content = fs::read(&path).unwrap();
-        let Some(record) = checksum::whole(&content).map(String::from_utf8_lossy) else { continue };
+        let Some(record) = checksum::verify(&content).map(String::from_utf8_lossy) else { continue };
         assert!(record.contains(boot.trim()));
         fs::write(&path, checksum::wrap(record.replace(boot.trim(), "a-boot-that-is-over").into())).unwrap();
     }
@@ -361,7 +361,7 @@ fn a_reboot_fails_pods_and_their_jobs_replace_them() {
     let mut server = Server::start_in(&data, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     let script = "echo start >> /shared/starts; test $(wc -l < /shared/starts) -gt 1 || sleep 100000";
-    let manifest = sharing(&shared, "/shared", &job("again", "  backoffLimit: 3\n", "Never", script));
+    let manifest = with_host_path(&shared, "/shared", &job("again", "  backoffLimit: 3\n", "Never", script));
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/again");
     reboot(&mut server);
@@ -380,28 +380,28 @@ fn a_reboot_fails_pods_and_their_jobs_replace_them() {
 }
 
 #[host_test]
-fn another_person_gets_in_with_rights_of_their_own() {
+fn issued_kubeconfig_is_subject_to_rbac() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");
-    let make = |arguments: &[&str]| {
+    let create_kubeconfig = |arguments: &[&str]| {
         let output = Command::new(PIECEWORK).arg("kubeconfig").args(arguments).arg("--data-dir").arg(&data).output().unwrap();
         (output.status.success(), String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap())
     };
-    let (made, _, said) = make(&["--user", "ann"]);
-    assert!(!made && said.lines().count() == 1 && said.contains("--data-dir"), "no server ever ran here: {said}");
+    let (succeeded, _, stderr) = create_kubeconfig(&["--user", "ann"]);
+    assert!(!succeeded && stderr.lines().count() == 1 && stderr.contains("--data-dir"), "no server ever ran here: {stderr}");
     fs::create_dir(&data).unwrap();
     let log = directory.path().join("audit");
     let server = Server::start_in(&data, &["--no-agent", "--audit-log", log.to_str().unwrap()]);
-    let (made, config, said) = make(&["--user", "ann", "--group", "dev", "--group", "ops", "--group", "all hands"]);
-    assert!(made, "{said}");
+    let (succeeded, config, stderr) = create_kubeconfig(&["--user", "ann", "--group", "dev", "--group", "ops", "--group", "all hands"]);
+    assert!(succeeded, "{stderr}");
     let path = directory.path().join("ann");
     fs::write(&path, config).unwrap();
     let ann = |arguments: &[&str]| {
         let home = tempfile::tempdir().unwrap();
         Command::new(newest_kubectl()).args(arguments).env("HOME", home.path()).env("KUBECONFIG", &path).output().unwrap()
     };
-    let refused = ann(&["get", "jobs"]);
-    assert!(text(&refused).contains("User \"ann\" cannot list resource \"jobs\" in API group \"batch\""), "{}", text(&refused));
+    let rejected = ann(&["get", "jobs"]);
+    assert!(text(&rejected).contains("User \"ann\" cannot list resource \"jobs\" in API group \"batch\""), "{}", text(&rejected));
     let admin = Kubectl::new(&newest_kubectl(), &server, "default");
     admin.ok(&["create", "rolebinding", "hands", "--clusterrole=edit", "--group=all hands"]);
     let created = ann(&["create", "job", "hello", "--image=busybox"]);
@@ -410,8 +410,8 @@ fn another_person_gets_in_with_rights_of_their_own() {
     assert_eq!(admin.ok(&["get", "job", "hello", "-o", "name"]), "job.batch/hello\n");
     drop(server);
     let log = fs::read_to_string(&log).unwrap();
-    let mine: Vec<&str> = log.lines().filter(|line| line.contains("\"username\":\"ann\"")).collect();
-    let wanted =
+    let user_events: Vec<&str> = log.lines().filter(|line| line.contains("\"username\":\"ann\"")).collect();
+    let is_job_creation =
         |line: &&&str| line.contains("\"verb\":\"create\"") && line.contains("\"resource\":\"jobs\"") && line.contains("\"code\":201");
-    assert_eq!(mine.iter().filter(wanted).count(), 1, "{mine:#?}");
+    assert_eq!(user_events.iter().filter(is_job_creation).count(), 1, "{user_events:#?}");
 }

@@ -1,4 +1,5 @@
-//! The house rules that a compiler does not check (ARCHITECTURE.md): read from the source as text.
+//! Checks the project conventions (ARCHITECTURE.md) that the compiler cannot, by scanning the
+//! source text.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -7,8 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Which of our crates a crate may depend on. The direction of the house: nothing points upwards.
-const DIRECTION: &[(&str, &[&str])] = &[
+/// The workspace crates that each crate may depend on.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json", &[]),
     ("codec", &["json"]),
     ("fairness", &[]),
@@ -28,11 +29,11 @@ const DIRECTION: &[(&str, &[&str])] = &[
     ("join", &["api", "client", "fs", "telemetry"]),
     ("cli", &["api", "client", "images", "json", "telemetry"]),
 ];
-/// Crates whose dependencies may not be able to do I/O.
-const PURE: &[&str] = &["api", "codec", "json", "reconcile", "scheduler"];
-const EFFECTS: &[&str] = &["tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest", "tempfile", "libc"];
+/// Crates that must not depend on anything that performs I/O.
+const PURE_CRATES: &[&str] = &["api", "codec", "json", "reconcile", "scheduler"];
+const IO_CRATES: &[&str] = &["tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest", "tempfile", "libc"];
 
-/// Decisions that live in a crate that does more.
+/// Pure modules inside crates that otherwise perform I/O.
 const PURE_DIRECTORIES: &[&str] = &["crates/node/src/pod", "crates/node/src/pressure"];
 
 fn root() -> &'static Path {
@@ -58,13 +59,13 @@ fn sources() -> Vec<(PathBuf, String)> {
     files
 }
 
-fn check(rule: &str, broken: Vec<String>) {
-    assert!(broken.is_empty(), "{rule}:\n  {}", broken.join("\n  "));
+fn check(rule: &str, violations: Vec<String>) {
+    assert!(violations.is_empty(), "{rule}:\n  {}", violations.join("\n  "));
 }
 
 #[test]
 fn selects_are_biased() {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in sources() {
         let lines: Vec<&str> = text.lines().collect();
         for (number, line) in lines.iter().enumerate() {
@@ -72,26 +73,26 @@ fn selects_are_biased() {
             if !code.contains("select! {") && !code.contains("select!{") {
                 continue;
             }
-            let here = code.split("select!").nth(1).unwrap_or_default();
+            let rest_of_line = code.split("select!").nth(1).unwrap_or_default();
             let next = lines.get(number + 1).map_or("", |line| line.trim());
-            if !here.contains("biased;") && !next.starts_with("biased;") {
-                broken.push(format!("{}:{}", path.display(), number + 1));
+            if !rest_of_line.contains("biased;") && !next.starts_with("biased;") {
+                violations.push(format!("{}:{}", path.display(), number + 1));
             }
         }
     }
-    check("every select! is biased, so that a simulation replays", broken);
+    check("every select! must be biased to keep the simulation deterministic", violations);
 }
 
 #[test]
 fn tests_do_not_sleep() {
     let is_test = |path: &Path| path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"));
-    // Beside the code, tests may let paused time pass, which takes none.
+    // Unit tests may sleep on a paused clock, which takes no real time.
     let sleeps_inline = |text: &str| {
         let tests = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or_default().1;
         let awaits_sleep = tests.lines().any(|line| line.contains("sleep(") && line.contains(".await"));
         tests.contains("thread::sleep") || (awaits_sleep && !tests.contains("start_paused") && !tests.contains("time::pause()"))
     };
-    let broken = sources()
+    let violations = sources()
         .iter()
         .filter(|(path, _)| path != Path::new("tests/tidy.rs"))
         .filter(
@@ -101,10 +102,10 @@ fn tests_do_not_sleep() {
         )
         .map(|(path, _)| path.display().to_string())
         .collect();
-    check("tests wait for events, not for time", broken);
+    check("tests wait for events, not for time", violations);
 }
 
-/// Dependencies of a crate's Cargo.toml, without those for tests.
+/// Returns a crate's dependencies, excluding dev-dependencies.
 fn dependencies(directory: &Path) -> BTreeSet<String> {
     let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
     let mut section = String::new();
@@ -122,49 +123,49 @@ fn dependencies(directory: &Path) -> BTreeSet<String> {
 }
 
 #[test]
-fn decisions_have_no_effects() {
-    let effects: Vec<String> = EFFECTS.iter().chain(&["std::fs", "std::process"]).map(|name| format!("{name}::")).collect();
-    let decisions = sources().into_iter().filter(|(path, _)| PURE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
-    let mut seen = 0;
-    let mut broken = Vec::new();
-    for (path, text) in decisions {
-        seen += 1;
+fn pure_modules_do_no_io() {
+    let effects: Vec<String> = IO_CRATES.iter().chain(&["std::fs", "std::process"]).map(|name| format!("{name}::")).collect();
+    let pure_sources = sources().into_iter().filter(|(path, _)| PURE_DIRECTORIES.iter().any(|directory| path.starts_with(directory)));
+    let mut file_count = 0;
+    let mut violations = Vec::new();
+    for (path, text) in pure_sources {
+        file_count += 1;
         let found = effects.iter().filter(|effect| text.contains(*effect));
-        broken.extend(found.map(|effect| format!("{}: {effect}", path.display())));
+        violations.extend(found.map(|effect| format!("{}: {effect}", path.display())));
     }
-    assert!(seen >= PURE_DIRECTORIES.len(), "the directories have other names now");
-    check("what decides does no I/O", broken);
+    assert!(file_count >= PURE_DIRECTORIES.len(), "PURE_DIRECTORIES is out of date");
+    check("pure modules must not perform I/O", violations);
 }
 
 #[test]
 fn crates_depend_in_one_direction() {
-    let allowed: BTreeMap<&str, &[&str]> = DIRECTION.iter().copied().collect();
-    let mut broken = Vec::new();
+    let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut violations = Vec::new();
     for entry in fs::read_dir(root().join("crates")).unwrap() {
         let directory = entry.unwrap().path();
         let name = directory.file_name().unwrap().to_str().unwrap().to_owned();
         let Some(allowed) = allowed.get(name.as_str()) else {
-            broken.push(format!("{name} has no row in DIRECTION"));
+            violations.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
             continue;
         };
         for dependency in dependencies(&directory) {
-            if let Some(ours) = dependency.strip_prefix("piecework-")
-                && !allowed.contains(&ours)
+            if let Some(internal) = dependency.strip_prefix("piecework-")
+                && !allowed.contains(&internal)
             {
-                broken.push(format!("{name} -> {ours}"));
+                violations.push(format!("{name} -> {internal}"));
             }
-            if PURE.contains(&name.as_str()) && EFFECTS.contains(&dependency.as_str()) {
-                broken.push(format!("{name} is pure, but depends on {dependency}"));
+            if PURE_CRATES.contains(&name.as_str()) && IO_CRATES.contains(&dependency.as_str()) {
+                violations.push(format!("{name} is pure, but depends on {dependency}"));
             }
         }
     }
-    check("crates depend only downwards, and pure crates on nothing that can do I/O", broken);
+    check("crates depend only downwards, and pure crates on nothing that can do I/O", violations);
 }
 
 #[test]
-fn pages_name_files_that_exist() {
-    let mut broken = Vec::new();
-    let mut named = 0;
+fn docs_reference_existing_files() {
+    let mut violations = Vec::new();
+    let mut references = 0;
     for page in ["README.md", "ARCHITECTURE.md", "docs/compat.md", "docs/limits.md", "docs/operations.md", "docs/extending.md"] {
         let text = fs::read_to_string(root().join(page)).unwrap();
         for word in text.split('`').skip(1).step_by(2) {
@@ -174,50 +175,50 @@ fn pages_name_files_that_exist() {
                 .any(|start| word.starts_with(start))
                 && !path.contains(['*', '{', ' ', '<'])
             {
-                named += 1;
+                references += 1;
                 if !root().join(path).exists() {
-                    broken.push(format!("{page} names {word}"));
+                    violations.push(format!("{page} names {word}"));
                 }
             }
         }
     }
-    assert!(named > 10, "the pages name only {named} files: is this test looking at them?");
-    check("pages name files that exist", broken);
+    assert!(references > 10, "only {references} file references were found");
+    check("files referenced in the docs must exist", violations);
 }
 
 #[test]
-fn the_compatibility_page_is_the_table_of_refusals() {
-    use piecework_api::supported::{HONOURED_JOB, HONOURED_POD, JOB, POD};
+fn compat_doc_lists_supported_and_rejected_fields() {
+    use piecework_api::supported::{SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, JOB, POD};
     let page = fs::read_to_string(root().join("docs/compat.md")).unwrap();
     let (jobs, pods) = page.split_once("## Fields of a Pod").unwrap();
-    let mut broken = Vec::new();
-    for (text, refused, honoured) in [(jobs, JOB, HONOURED_JOB), (pods, POD, HONOURED_POD)] {
-        for row in refused {
+    let mut violations = Vec::new();
+    for (text, rejected, honoured) in [(jobs, JOB, SUPPORTED_JOB_FIELDS), (pods, POD, SUPPORTED_POD_FIELDS)] {
+        for row in rejected {
             if !text
                 .lines()
-                .any(|line| line.starts_with(&format!("| `{}` |", row.pattern)) && line.ends_with(&format!("piecework {} |", row.say)))
+                .any(|line| line.starts_with(&format!("| `{}` |", row.pattern)) && line.ends_with(&format!("piecework {} |", row.message)))
             {
-                broken.push(format!("no row for {}", row.pattern));
+                violations.push(format!("no row for {}", row.pattern));
             }
         }
-        broken.extend(
+        violations.extend(
             honoured
                 .iter()
                 .filter(|field| !text.contains(&format!("`{field}`")))
                 .map(|field| format!("{field} is honoured, but not named")),
         );
         let rows = text.lines().filter(|line| line.contains("| piecework ")).count();
-        if rows != refused.len() {
-            broken.push(format!("{rows} rows for {} refusals", refused.len()));
+        if rows != rejected.len() {
+            violations.push(format!("{rows} rows for {} rejected fields", rejected.len()));
         }
     }
-    check("docs/compat.md says what crates/api/src/supported refuses", broken);
+    check("docs/compat.md must match crates/api/src/supported", violations);
 }
 
-/// Comments say `spec/jobs.md 4.10` for a section of a page in docs/spec.
+/// Comments cite sections of docs/spec in the form `spec/jobs.md 4.10`.
 #[test]
 fn cited_sections_exist() {
-    let mut broken = BTreeSet::new();
+    let mut violations = BTreeSet::new();
     let mut cited = 0;
     for page in ["jobs", "api"] {
         let text = fs::read_to_string(root().join(format!("docs/spec/{page}.md"))).unwrap();
@@ -229,13 +230,13 @@ fn cited_sections_exist() {
                 let number = number.trim_end_matches('.');
                 cited += usize::from(!number.is_empty());
                 if !number.is_empty() && !sections.contains(number) {
-                    broken.insert(format!("{}: spec/{page}.md {number}", path.display()));
+                    violations.insert(format!("{}: spec/{page}.md {number}", path.display()));
                 }
             }
         }
     }
     assert!(cited > 200, "only {cited} citations were found");
-    check("a section that a comment cites exists", broken.into_iter().collect());
+    check("a section that a comment cites exists", violations.into_iter().collect());
 }
 
 #[test]
@@ -248,43 +249,44 @@ fn the_dashboard_shows_metrics_that_exist() {
             .iter()
             .any(|start| word.starts_with(start))
     };
-    let mut shown = BTreeSet::new();
+    let mut metrics = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().unwrap() {
             let expression = target["expr"].as_str().unwrap();
             let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            shown.extend(words.filter(|word| is_metric(word)).map(|word| word.trim_end_matches("_bucket").to_owned()));
+            metrics.extend(words.filter(|word| is_metric(word)).map(|word| word.trim_end_matches("_bucket").to_owned()));
         }
     }
-    assert!(shown.len() > 10, "only {} metrics are shown", shown.len());
+    assert!(metrics.len() > 10, "only {} metrics are shown", metrics.len());
     // Counters are registered without their `_total` suffix.
-    let broken = shown.into_iter().filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total")))).collect();
-    check("the dashboard shows metrics that exist", broken);
+    let violations = metrics.into_iter().filter(|name| !code.contains(&format!("\"{}\"", name.trim_end_matches("_total")))).collect();
+    check("the dashboard shows metrics that exist", violations);
 }
 
-/// systemd gives up a service that fails five times in ten seconds, also one that says `Restart=always`.
+/// By default systemd stops restarting a service after five failures in ten seconds, even with
+/// `Restart=always`.
 #[test]
-fn services_are_never_given_up() {
-    let mut broken = Vec::new();
-    let mut seen = 0;
+fn systemd_units_have_no_start_limit() {
+    let mut violations = Vec::new();
+    let mut file_count = 0;
     for entry in fs::read_dir(root().join("deploy/systemd")).unwrap() {
         let path = entry.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
         let unit = text.split("[Service]").next().unwrap();
-        seen += 1;
+        file_count += 1;
         if !unit.lines().any(|line| line == "StartLimitIntervalSec=0") {
-            broken.push(path.display().to_string());
+            violations.push(path.display().to_string());
         }
     }
-    assert!(seen >= 3, "only {seen} units were found");
-    check("a service starts again however often it has failed", broken);
+    assert!(file_count >= 3, "only {file_count} units were found");
+    check("units must set StartLimitIntervalSec=0", violations);
 }
 
 /// Without the built-in harness, rustc discards `#[test]` functions and does not warn.
 #[test]
 fn no_test_is_dropped_by_a_custom_harness() {
     let is_test_attribute = |line: &str| ["#[test]", "#[tokio::test"].iter().any(|attribute| line.trim_start().starts_with(attribute));
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for (path, text) in sources() {
         let Some((package, rest)) = path.to_str().unwrap().split_once("tests/") else { continue };
         let Ok(manifest) = fs::read_to_string(root().join(package).join("Cargo.toml")) else { continue };
@@ -292,8 +294,8 @@ fn no_test_is_dropped_by_a_custom_harness() {
         let has_custom_harness = manifest.contains(&format!("name = \"{target}\"\nharness = false"));
         let dropped = if has_custom_harness { text.lines().any(is_test_attribute) } else { text.contains("\n#[host_test") };
         if dropped {
-            broken.push(path.display().to_string());
+            violations.push(path.display().to_string());
         }
     }
-    check("targets with `harness = false` use #[host_test], and all others #[test]", broken);
+    check("targets with `harness = false` use #[host_test], and all others #[test]", violations);
 }

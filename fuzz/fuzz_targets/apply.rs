@@ -1,4 +1,4 @@
-//! Server-side apply, guided by coverage. In: bytes. Out: nothing. Never: a promise of its own; they are in testing/fuzzing.
+//! Fuzzes server-side apply. The checks are in `testing/fuzzing`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(

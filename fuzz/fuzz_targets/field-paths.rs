@@ -1,4 +1,4 @@
-//! Field paths, guided by coverage. In: bytes. Out: nothing. Never: a promise of its own; they are in testing/fuzzing.
+//! Fuzzes field paths. The checks are in `testing/fuzzing`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(

@@ -1,4 +1,4 @@
-//! Protobuf bodies, guided by coverage. In: bytes. Out: nothing. Never: a promise of its own; they are in testing/fuzzing.
+//! Fuzzes protobuf request bodies. The checks are in `testing/fuzzing`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(

@@ -1,7 +1,7 @@
-//! The command line. Its names are promises (docs/compat.md): scripts type them.
+//! Command-line definitions.
 //!
-//! In: what was typed. Out: options, checked as far as their text alone allows. Never: a file read, or a name changed without the old one
-//! still working.
+//! Command and flag names are a stable interface (docs/compat.md). After a rename, the old name
+//! must keep working.
 // Doc comments here are `--help` text, which is not Markdown.
 #![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 
@@ -27,14 +27,14 @@ use self::{
     store::{StoreOptions, StoreToolOptions},
 };
 
-/// Value of a Job's `spec.managedBy` that `piecework controllers` goes by when nothing is said.
+/// The default `spec.managedBy` value of the Jobs that `piecework controllers` manages.
 pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
 
 /// Kubernetes Jobs without the cluster.
 #[derive(Debug, Parser)]
 #[command(name = "piecework", version, propagate_version = true)]
 pub struct Arguments {
-    /// More log lines on stderr (repeat for more).
+    /// Use verbose logging (repeat for more detail).
     #[arg(short, long, action = clap::ArgAction::Count, global = true)]
     pub verbose: u8,
     #[command(subcommand)]
@@ -43,21 +43,21 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// API server, store, controllers, scheduler and a node agent in this process.
+    /// Run the control plane and a node agent.
     Server(ServerOptions),
-    /// One more node: runs Pods on this machine for a server elsewhere.
+    /// Join a server as a node and run its Pods on this host.
     Agent(AgentOptions),
-    /// Tokens with which other machines join.
+    /// Manage bootstrap tokens for joining nodes.
     Token(TokenOptions),
-    /// Only the controllers, against any Kubernetes API server.
+    /// Run only the controllers, against any Kubernetes API server.
     Controllers(ControllersOptions),
-    /// Run a manifest's Job to its end without a server: logs on stdout, the Job's outcome as exit code.
+    /// Run a Job without a server, stream its logs and exit with its result.
     Run(RunOptions),
-    /// The local image store.
+    /// Manage local container images.
     Image(ImageOptions),
-    /// Copy, back up and restore the state of a server.
+    /// Copy, back up or restore a server's data.
     Store(StoreToolOptions),
-    /// Print a kubeconfig with a new client certificate of a server's data directory.
+    /// Issue a client certificate and print a kubeconfig for it.
     Kubeconfig(KubeconfigOptions),
     #[command(flatten)]
     Verb(piecework_cli::Verb),
@@ -65,94 +65,105 @@ pub enum Command {
 
 #[derive(Debug, Clone, Args)]
 pub struct ServerOptions {
-    /// Where state lives [default: /var/lib/piecework as root, else $XDG_DATA_HOME/piecework].
+    /// Directory for server data [default: /var/lib/piecework as root, otherwise
+    /// $XDG_DATA_HOME/piecework].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address to serve on; port 0 picks a free one.
+    /// Address to listen on; use port 0 to pick a free port.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:6443")]
     pub listen: SocketAddr,
     #[command(flatten)]
     pub store: StoreOptions,
-    /// Run no containers on this machine.
+    /// Do not run a node agent on this host.
     #[arg(long)]
     pub no_agent: bool,
-    /// Run no controllers and no scheduler.
+    /// Do not run the controllers or the scheduler.
     #[arg(long)]
     pub no_controllers: bool,
     #[command(flatten)]
     pub jobs: JobOptions,
-    /// Name of this machine's Node [default: the host name].
+    /// Name of this node [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     pub node_name: Option<String>,
-    /// How long a node may be silent before it counts as lost; its Pods leave when their tolerations end.
+    /// Mark a node as unreachable after this long without a heartbeat; its Pods are evicted when
+    /// their tolerations expire.
     #[arg(long, value_name = "DURATION", default_value = "50s", value_parser = duration)]
     pub node_monitor_grace_period: Duration,
-    /// How often nodes are looked at although nothing happens.
+    /// Interval between node health checks.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     pub node_monitor_period: Duration,
-    /// Seconds that a Pod stays on a node that is not ready, unless the Pod sets its own toleration.
+    /// Evict Pods from a node that is not ready after this many seconds, unless they set their own
+    /// toleration.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub default_not_ready_toleration_seconds: u32,
-    /// Seconds that a Pod stays on a node that is lost, unless the Pod sets its own toleration.
+    /// Evict Pods from an unreachable node after this many seconds, unless they set their own
+    /// toleration.
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
     pub default_unreachable_toleration_seconds: u32,
-    /// Address of this machine's Node, by which other nodes reach its Pods [default: that of --listen].
-    #[arg(long, value_name = "ADDR")]
+    /// IP address that other nodes use to reach this node's Pods [default: the --listen address].
+    #[arg(long, value_name = "IP")]
     pub node_ip: Option<IpAddr>,
-    /// Port on which other servers reach this machine's node for logs and exec; 0 picks a free one.
+    /// Port that other servers use for logs and exec on this node; use 0 to pick a free port.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub agent_port: u16,
-    /// One more name or address for the server's certificate; may be given again.
+    /// Add a hostname or IP address to the server certificate; may be repeated.
     #[arg(long, value_name = "NAME", value_parser = parse_certificate_name)]
     pub tls_san: Vec<String>,
     #[command(flatten)]
     pub node: NodeOptions,
-    /// Append a line of JSON per request (audit.k8s.io/v1, without bodies) to this file.
+    /// Append a JSON audit event for each request to this file (audit.k8s.io/v1, without bodies).
     #[arg(long, value_name = "FILE")]
     pub audit_log: Option<PathBuf>,
-    /// Bearer tokens of people and programs: a line TOKEN,USER,UID or TOKEN,USER,UID,"GROUP,GROUP" for each.
+    /// CSV file of static bearer tokens, with one TOKEN,USER,UID or TOKEN,USER,UID,"GROUP,GROUP"
+    /// per line.
     #[arg(long, value_name = "FILE")]
     pub token_auth_file: Option<PathBuf>,
 }
 
-/// A warning for each flag of a part that the server is told not to run. No error: servers that differ in no more than that often share
-/// their flags. The line is read again, as options do not say what was typed. `--node-name` and `--node-ip` are also in the certificate.
-pub fn idle_flags(line: impl IntoIterator<Item = OsString>) -> Vec<String> {
-    let matches = Arguments::command().try_get_matches_from(line).unwrap_or_default();
+/// Returns a warning for each flag that configures a disabled component.
+///
+/// These are not errors, because servers with different roles often share their flags. The
+/// arguments are parsed again to tell explicit flags from defaults. `--node-name` and `--node-ip`
+/// are exempt, because they also affect the server certificate.
+pub fn ignored_flag_warnings(args: impl IntoIterator<Item = OsString>) -> Vec<String> {
+    let matches = Arguments::command().try_get_matches_from(args).unwrap_or_default();
     let Some(("server", server)) = matches.subcommand() else { return Vec::new() };
-    let is_typed = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
+    let is_explicit = |id: &str| server.value_source(id) == Some(ValueSource::CommandLine);
     let node = NodeOptions::augment_args(clap::Command::new("node"));
-    let of_agent = node.get_arguments().map(|flag| flag.get_id().as_str()).chain(["agent_port"]).map(|flag| (flag, "no_agent"));
-    let of_controllers = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"].map(|flag| (flag, "no_controllers"));
-    let idle = of_agent.chain(of_controllers).filter(|(flag, switch)| is_typed(switch) && is_typed(flag));
-    idle.map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-")).collect()
+    let agent_flags = node.get_arguments().map(|flag| flag.get_id().as_str()).chain(["agent_port"]).map(|flag| (flag, "no_agent"));
+    let controller_flags = ["job_backoff_cap", "node_monitor_grace_period", "node_monitor_period"].map(|flag| (flag, "no_controllers"));
+    let ignored = agent_flags.chain(controller_flags).filter(|(flag, switch)| is_explicit(switch) && is_explicit(flag));
+    ignored.map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-")).collect()
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct AgentOptions {
-    /// The server, such as https://10.0.0.1:6443.
+    /// URL of the server, such as https://10.0.0.1:6443.
     #[arg(long, value_name = "URL")]
     pub server: String,
-    /// File with a bootstrap token (`piecework token create`); needed until this machine has a certificate.
+    /// File containing a bootstrap token from `piecework token create`; required until the node has
+    /// a certificate.
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// Where certificates, images and Pods live [default: /var/lib/piecework].
+    /// Directory for certificates, images and Pod data [default: /var/lib/piecework].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Certificate (PEM) of the server's authority. Without it, the token's signature under the server's description counts.
+    /// The server's CA certificate in PEM format. If omitted, the CA is fetched from the server and
+    /// verified with the bootstrap token.
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// Trust only the CA with this public key hash (`piecework token create` prints it). Repeat
     /// the flag to pin several CAs.
     #[arg(long, value_name = "sha256:HEX", value_delimiter = ',', value_parser = parse_hash)]
     pub ca_cert_hash: Vec<String>,
-    /// Name of this machine's Node [default: the host name].
+    /// Name of this node [default: the hostname].
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     pub node_name: Option<String>,
-    /// Address by which the server and other nodes reach this machine [default: the one it has on the way to the server].
-    #[arg(long, value_name = "ADDR")]
+    /// IP address that the server and other nodes use to reach this node [default: the local
+    /// address used to reach the server].
+    #[arg(long, value_name = "IP")]
     pub node_ip: Option<IpAddr>,
-    /// Port on which the server reaches this agent; 0 picks a free one.
+    /// Port to listen on for requests from the server; use 0 to pick a free port.
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub port: u16,
     /// The cluster's Service IP range: kube-apiserver's --service-cluster-ip-range
@@ -163,27 +174,27 @@ pub struct AgentOptions {
     /// when kube-controller-manager runs with --allocate-node-cidrs.
     #[arg(long)]
     pub wait_for_pod_cidr: bool,
-    /// Labels of the Node, set whenever the agent starts.
+    /// Labels to set on the node each time the agent starts.
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_label)]
     pub node_labels: Vec<(String, String)>,
-    /// Taints of a new Node.
+    /// Taints to add when the node first registers.
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = parse_taint)]
     pub register_with_taints: Vec<Taint>,
-    /// How long the Node's Lease is good; it is renewed four times as often.
+    /// Duration of the node's Lease, which is renewed every quarter of this period.
     #[arg(long, value_name = "DURATION", default_value = "40s", value_parser = duration)]
     pub node_lease_duration: Duration,
     #[command(flatten)]
     pub node: NodeOptions,
 }
 
-/// `key=value:Effect` or `key:Effect`, as `kubectl taint` writes it.
+/// Parses `key=value:Effect` or `key:Effect`, as `kubectl taint` does.
 fn parse_taint(text: &str) -> Result<Taint, String> {
-    let wrong = || format!("{text:?} is no taint like key=value:NoSchedule");
-    let (what, effect) = text.rsplit_once(':').ok_or_else(wrong)?;
-    let (key, value) = what.split_once('=').map_or((what, None), |(key, value)| (key, Some(value.to_owned())));
+    let error = || format!("invalid taint {text:?}; expected KEY[=VALUE]:EFFECT, such as gpu=true:NoSchedule");
+    let (key_value, effect) = text.rsplit_once(':').ok_or_else(error)?;
+    let (key, value) = key_value.split_once('=').map_or((key_value, None), |(key, value)| (key, Some(value.to_owned())));
     let is_valid = names::qualified_name(key).is_empty() && names::label_value(value.as_deref().unwrap_or_default()).is_empty();
     if !is_valid || !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
-        return Err(wrong());
+        return Err(error());
     }
     Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
 }
@@ -199,11 +210,12 @@ fn parse_hash(text: &str) -> Result<String, String> {
 fn parse_label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     if !piecework_api::node_labels::may_set(key) {
-        return Err("a node may not give itself this label: set it with `kubectl label node`".into());
+        return Err("a node cannot set this label on itself; use `kubectl label node`".into());
     }
-    // Said here: an agent whose Node is refused tries again for ever, and its Pods are taken for lost meanwhile.
+    // Validate early. An agent whose Node is rejected retries forever, while its Pods are
+    // considered lost.
     match names::qualified_name(key).into_iter().chain(names::label_value(value)).next() {
-        Some(wrong) => Err(wrong),
+        Some(error) => Err(error),
         None => Ok((key.into(), value.into())),
     }
 }
@@ -216,65 +228,69 @@ pub struct TokenOptions {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenCommand {
-    /// Make a bootstrap token and print it.
+    /// Create and print a bootstrap token.
     Create(TokenCreateOptions),
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct TokenCreateOptions {
-    /// Data directory of the server [default: as for `server`].
+    /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR", conflicts_with = "kubeconfig")]
     pub data_dir: Option<PathBuf>,
-    /// Kubeconfig of the server [default: $KUBECONFIG unless --data-dir is set, then DIR/kubeconfig].
+    /// Path to the kubeconfig file [default: $KUBECONFIG, or DIR/kubeconfig if --data-dir is set].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
-    /// How long the token is good; 0s: until it is deleted.
+    /// Time until the token expires; use 0s for no expiry.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration)]
     pub ttl: Duration,
-    /// A group of who shows the token, beside system:bootstrappers; begins with system:bootstrappers: and may be repeated.
+    /// Additional group that the token authenticates as, starting with `system:bootstrappers:`; may
+    /// be repeated.
     #[arg(long = "group", value_name = "GROUP")]
     pub groups: Vec<String>,
-    /// For people who look at the Secret.
+    /// Human-readable description to store with the token.
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub description: String,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct KubeconfigOptions {
-    /// Name of the user. Without it, the administrator; with it, a user without rights until some are bound to the name or the groups.
+    /// User to issue the certificate for; grant it permissions with a role binding [default: the
+    /// administrator].
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// A group of the user; may be repeated.
+    /// Add the user to this group; may be repeated.
     #[arg(long = "group", value_name = "GROUP", requires = "user")]
     pub groups: Vec<String>,
-    /// Data directory of the server [default: as for `server`].
+    /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The server's address [default: that of DIR/kubeconfig].
+    /// Server URL to put in the kubeconfig [default: the URL in DIR/kubeconfig].
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
-    /// Longest delay between retries of a Job's failed Pods (the Jobs page says six minutes; current upstream uses 10m).
+    /// Maximum delay before retrying a Job's failed Pod (Kubernetes documents 6m, but currently
+    /// uses 10m).
     #[arg(long, value_name = "DURATION", default_value = "6m", value_parser = duration)]
     pub job_backoff_cap: Duration,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ControllersOptions {
-    /// Take the Jobs whose spec.managedBy has this value, and nothing else; the cluster's own controllers see to CronJobs and finished
-    /// Jobs' time to live.
+    /// Manage only Jobs with this spec.managedBy value, leaving CronJobs and TTL cleanup to the
+    /// cluster's own controllers.
     #[arg(long, value_name = "NAME", default_value = EXTERNAL_MANAGER, conflicts_with = "all_jobs")]
     pub managed_by: String,
-    /// Be the cluster's controllers for Jobs, CronJobs and the time to live of finished Jobs: it must have none of its own.
+    /// Manage all Jobs, CronJobs and TTL cleanup; the cluster's own controllers for these must be
+    /// disabled.
     #[arg(long)]
     pub all_jobs: bool,
-    /// How to reach the API server.
+    /// Path to the kubeconfig file.
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: PathBuf,
-    /// Contend for a Lease in kube-system, so that of several processes one works.
+    /// Use a Lease in kube-system to elect one active instance.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub leader_elect: bool,
     #[command(flatten)]
@@ -286,20 +302,22 @@ pub struct RunOptions {
     /// Manifest file, or - for standard input.
     #[arg(value_name = "FILE")]
     pub file: String,
-    /// Use the server of $KUBECONFIG instead of an ephemeral one.
+    /// Run the Job on the server in $KUBECONFIG instead of a temporary one.
     #[arg(long, conflicts_with_all = ["hosts_dir", "insecure_registry", "registry_mirror"])]
     pub attach: bool,
-    /// Namespace for objects that name none [default: default; with --attach that of the kubeconfig's context].
+    /// Namespace for objects that do not specify one [default: `default`, or the current context's
+    /// namespace with --attach].
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// Let Pods have the image piecework.dev/host: this machine's root filesystem, copy-on-write.
+    /// Allow Pods to use the image piecework.dev/host, a copy-on-write view of the host's root
+    /// filesystem.
     #[arg(long, conflicts_with = "attach")]
     pub allow_host_image: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]", conflicts_with = "attach")]
     pub default_ulimit: Vec<piecework_runtime::Rlimit>,
-    /// Where images are kept and the ephemeral server works [default: as for `server`].
+    /// Directory for images and temporary server data [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -310,7 +328,7 @@ pub struct RunOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct ImageOptions {
-    /// Data directory whose image store is meant [default: as for `server`].
+    /// Data directory that contains the images [default: same as `piecework server`].
     #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -319,7 +337,7 @@ pub struct ImageOptions {
     pub command: piecework_cli::image::ImageCommand,
 }
 
-/// An address, or a name that may begin with `*.`.
+/// Parses an IP address or a DNS name with an optional `*.` prefix.
 fn parse_certificate_name(text: &str) -> Result<String, String> {
     if text.parse::<IpAddr>().is_ok() {
         return Ok(text.to_owned());
@@ -327,10 +345,10 @@ fn parse_certificate_name(text: &str) -> Result<String, String> {
     names::dns_subdomain(text.strip_prefix("*.").unwrap_or(text)).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-/// It is also the value of the label `kubernetes.io/hostname`.
+/// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
 fn parse_node_name(text: &str) -> Result<String, String> {
     match names::dns_subdomain(text).into_iter().chain(names::label_value(text)).next() {
-        Some(wrong) => Err(wrong),
+        Some(error) => Err(error),
         None => Ok(text.to_owned()),
     }
 }
@@ -340,27 +358,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn clap_definition_is_valid() {
         Arguments::command().debug_assert();
     }
 
     #[test]
-    fn defaults_are_those_of_the_crates() {
+    fn defaults_match_library_defaults() {
         let Command::Server(server) = Arguments::parse_from(["piecework", "server"]).command else { unreachable!() };
         let controllers = piecework_controllers::Options::default();
         assert_eq!(server.jobs.job_backoff_cap, controllers.job_backoff_cap);
         assert_eq!(server.node_monitor_grace_period, controllers.node_monitor_grace_period);
         assert_eq!(server.node_monitor_period, controllers.node_monitor_period);
-        let keeping = piecework_node::Housekeeping::default();
-        assert_eq!(server.node.housekeeping().unwrap(), keeping);
+        let housekeeping = piecework_node::Housekeeping::default();
+        assert_eq!(server.node.housekeeping().unwrap(), housekeeping);
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
         assert_eq!(agent.node_lease_duration.as_secs(), piecework_node::limits::LEASE_SECONDS as u64);
     }
 
     #[test]
-    fn flags_of_what_is_switched_off_are_named() {
-        let warnings = |flags: &str| idle_flags(["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from));
+    fn warns_about_flags_of_disabled_components() {
+        let warnings = |flags: &str| ignored_flag_warnings(["piecework", "server"].into_iter().chain(flags.split(' ')).map(OsString::from));
         for (switch, flag, value) in [
             ("--no-agent", "--allow-host-image", ""),
             ("--no-agent", "--runtime", "=embedded"),
@@ -376,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn taints() {
+    fn parses_taints() {
         let taint = parse_taint("gpu=true:NoSchedule").unwrap();
         assert_eq!((taint.key.as_str(), taint.value.as_deref(), taint.effect.as_str()), ("gpu", Some("true"), "NoSchedule"));
         assert_eq!(parse_taint("gpu:NoExecute").unwrap().value, None);
@@ -386,21 +404,21 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_a_node() {
-        for (text, good) in
+    fn validates_node_labels() {
+        for (text, is_valid) in
             [("disk=ssd", true), ("a.example/b=", true), ("disk", false), ("=ssd", false), ("a b=c", false), ("a=b c", false)]
         {
-            assert_eq!(parse_label(text).is_ok(), good, "{text:?}");
+            assert_eq!(parse_label(text).is_ok(), is_valid, "{text:?}");
         }
         assert!(parse_label("node-role.kubernetes.io/control-plane=").is_err());
     }
 
     #[test]
-    fn names_of_a_certificate() {
-        for (text, good) in
+    fn validates_certificate_names() {
+        for (text, is_valid) in
             [("10.0.0.1", true), ("::1", true), ("a.example", true), ("*.example", true), ("a b", false), ("", false), ("*", false)]
         {
-            assert_eq!(parse_certificate_name(text).is_ok(), good, "{text:?}");
+            assert_eq!(parse_certificate_name(text).is_ok(), is_valid, "{text:?}");
         }
     }
 }

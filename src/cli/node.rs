@@ -1,23 +1,21 @@
-//! Flags of whatever runs a node agent.
-//!
-//! In: the command line. Out: what the agent, its image store and its runtime are told. Never: a default that differs between commands.
+//! Flags shared by the commands that run a node agent.
 
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::Args;
 use piecework_node::{Eviction, Housekeeping, pressure::threshold};
-use piecework_runtime::{Rlimit, linux::cni::Places};
+use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use piecework_cli::options::duration;
 
 use super::registry::RegistryOptions;
 
-/// Who runs containers.
+/// The container runtime to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeChoice {
-    Own,
-    /// The socket of a container runtime.
+    Embedded,
+    /// An external CRI runtime at this socket path.
     Cri(PathBuf),
 }
 
@@ -26,21 +24,21 @@ pub enum RuntimeChoice {
 pub struct NodeOptions {
     #[command(flatten)]
     pub registries: RegistryOptions,
-    /// Percent of the disk in use from which pulled images that nobody uses are removed.
+    /// Start removing unused pulled images when disk usage reaches this percentage.
     #[arg(long, value_name = "PERCENT", default_value_t = 85, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub image_gc_high_threshold: u64,
-    /// Percent of the disk in use at which that ends.
+    /// Stop removing images when disk usage falls to this percentage.
     #[arg(long, value_name = "PERCENT", default_value_t = 80, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub image_gc_low_threshold: u64,
-    /// Who runs containers: `embedded`, this program itself, or cri=unix:///run/containerd/containerd.sock, another container runtime with
-    /// its own images and network.
+    /// Container runtime: `embedded`, or a CRI runtime such as
+    /// cri=unix:///run/containerd/containerd.sock, which manages its own images and networking.
     #[arg(long, value_name = "RUNTIME", default_value = "embedded", value_parser = parse_runtime)]
     pub runtime: RuntimeChoice,
-    /// Have CNI plugins make the Pods' network, as the first configuration in this directory says, such as /etc/cni/net.d. Without it Pods
-    /// get a bridge of this program's own.
+    /// Set up Pod networking with the first CNI configuration in this directory, such as
+    /// /etc/cni/net.d, instead of the built-in bridge.
     #[arg(long, value_name = "DIR")]
     pub cni_conf_dir: Option<PathBuf>,
-    /// Directories of CNI plugins, in the order in which they are searched.
+    /// Directories to search for CNI plugins, in order.
     #[arg(
         long,
         value_name = "DIR[,DIR...]",
@@ -49,20 +47,22 @@ pub struct NodeOptions {
         requires = "cni_conf_dir"
     )]
     pub cni_bin_dir: Vec<PathBuf>,
-    /// Let Pods have the image piecework.dev/host: this machine's root filesystem, copy-on-write. Whoever may create Pods can then read
-    /// nearly all files of this machine.
+    /// Allow Pods to use the image piecework.dev/host, a copy-on-write view of the host's root
+    /// filesystem. Any user who can create Pods can then read almost every file on the host.
     #[arg(long)]
     pub allow_host_image: bool,
     /// Resource limit for every container, such as nofile=200000 or memlock=unlimited; may be
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub default_ulimit: Vec<Rlimit>,
-    /// Below which remains of memory, disk, inodes and process numbers Pods are evicted: SIGNAL<QUANTITY or SIGNAL<PERCENT%, separated by
-    /// commas. Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available, imagefs.inodesFree, pid.available. Empty:
-    /// never.
+    /// Evict Pods when available memory, disk, inodes or PIDs fall below these thresholds. Takes a
+    /// comma-separated list of SIGNAL<QUANTITY or SIGNAL<PERCENT%; an empty list disables eviction.
+    /// Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available,
+    /// imagefs.inodesFree, pid.available.
     #[arg(long, value_name = "THRESHOLDS", default_value = threshold::DEFAULT, value_parser = parse_thresholds)]
     pub eviction_hard: threshold::Thresholds,
-    /// How long the Node tells a pressure after it was last seen, and takes in no further Pods.
+    /// How long a node keeps reporting pressure, and rejecting new Pods, after the pressure has
+    /// ended.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub eviction_pressure_transition_period: Duration,
     /// The longest grace period that a Pod gets when the host shuts down. Keep TimeoutStopSec of
@@ -72,8 +72,11 @@ pub struct NodeOptions {
 }
 
 impl NodeOptions {
+    /// Returns the image garbage collection and eviction settings.
+    ///
     /// # Errors
-    /// When images would be removed without end.
+    ///
+    /// Fails if the low image GC threshold is above the high one.
     pub fn housekeeping(&self) -> anyhow::Result<Housekeeping> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         if low > high {
@@ -87,17 +90,17 @@ impl NodeOptions {
         })
     }
 
-    /// Who makes the Pods' network, if not the runtime itself.
-    pub fn cni(&self) -> Option<Places> {
+    /// Returns the CNI directories, or `None` to use the built-in network.
+    pub fn cni(&self) -> Option<CniPaths> {
         let configurations = self.cni_conf_dir.clone()?;
-        Some(Places { configurations, plugins: self.cni_bin_dir.clone() })
+        Some(CniPaths { configurations, plugins: self.cni_bin_dir.clone() })
     }
 }
 
 fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
-    let socket = || text.strip_prefix("cri=").and_then(piecework_runtime::cri::socket).map(RuntimeChoice::Cri);
+    let socket = || text.strip_prefix("cri=").and_then(piecework_runtime::cri::parse_socket_address).map(RuntimeChoice::Cri);
     match text {
-        "embedded" => Ok(RuntimeChoice::Own),
+        "embedded" => Ok(RuntimeChoice::Embedded),
         _ => socket().ok_or_else(|| "expected embedded, or cri=unix:///PATH/OF/SOCKET".into()),
     }
 }
@@ -111,8 +114,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runtimes() {
-        assert_eq!(parse_runtime("embedded"), Ok(RuntimeChoice::Own));
+    fn parses_runtime_flag() {
+        assert_eq!(parse_runtime("embedded"), Ok(RuntimeChoice::Embedded));
         assert_eq!(parse_runtime("cri=unix:///run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
         assert_eq!(parse_runtime("cri=/run/c.sock"), Ok(RuntimeChoice::Cri("/run/c.sock".into())));
         for text in ["", "containerd", "cri=", "cri=c.sock", "cri=unix://c.sock"] {

@@ -21,6 +21,7 @@ pub struct RegistryOptions {
 }
 
 impl RegistryOptions {
+    /// Converts the flags to a registry configuration.
     pub fn to_config(&self) -> RegistryConfig {
         RegistryConfig {
             hosts_dirs: self.hosts_dir.clone(),

@@ -1,6 +1,4 @@
-//! The part of the command line that names stores.
-//!
-//! In: what was typed. Out: which store, and how to reach it. Never: an open store (that is `store`).
+//! Store flags and the `piecework store` subcommands.
 
 use std::path::PathBuf;
 
@@ -10,15 +8,17 @@ use piecework_apiserver::STORE_LIMIT_BYTES;
 
 #[derive(Debug, Clone, Args)]
 pub struct StoreOptions {
-    /// Where objects are stored: `embedded`, or `etcd=https://A[,https://B...]` (http only on loopback). Several servers may share one
-    /// etcd.
+    /// Storage backend: `embedded`, or `etcd=URL[,URL...]` to share one etcd between several
+    /// servers. URLs must use https, except on loopback.
     #[arg(long, value_name = "STORE", default_value = "embedded", value_parser = parse_store)]
     pub store: StoreChoice,
-    /// Size of all objects, such as 512Mi or 4Gi, from which on new ones are refused. They lie in the server's memory.
-    #[arg(long, value_name = "QUANTITY", default_value_t = STORE_LIMIT_BYTES, value_parser = parse_limit)]
+    /// Reject new objects when the total size of stored objects reaches this limit, such as 512Mi
+    /// or 4Gi. All objects are kept in memory.
+    #[arg(long, value_name = "SIZE", default_value_t = STORE_LIMIT_BYTES, value_parser = parse_limit)]
     pub store_limit: usize,
-    /// Memory of the server from which on new objects are refused [default: half of the machine's, or of its cgroup's].
-    #[arg(long, value_name = "QUANTITY", value_parser = parse_limit)]
+    /// Reject new objects when the server's memory usage reaches this limit [default: half of the
+    /// host's memory or cgroup limit].
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     pub memory_limit: Option<usize>,
     #[command(flatten)]
     pub etcd: EtcdFlags,
@@ -26,16 +26,16 @@ pub struct StoreOptions {
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct EtcdFlags {
-    /// Certificate (PEM) of the authority that signed etcd's certificates.
+    /// CA certificate for verifying etcd, in PEM format.
     #[arg(long, value_name = "FILE")]
     pub etcd_ca: Option<PathBuf>,
-    /// Client certificate (PEM) for etcd.
+    /// Client certificate for etcd, in PEM format.
     #[arg(long, value_name = "FILE", requires = "etcd_key")]
     pub etcd_cert: Option<PathBuf>,
-    /// Private key (PEM) of that certificate.
+    /// Private key for --etcd-cert, in PEM format.
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     pub etcd_key: Option<PathBuf>,
-    /// Where this cluster's keys begin in etcd.
+    /// Prefix for this cluster's keys in etcd.
     #[arg(long, value_name = "PREFIX", default_value = piecework_store::etcd::DEFAULT_PREFIX)]
     pub etcd_prefix: String,
 }
@@ -48,80 +48,82 @@ pub struct StoreToolOptions {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum StoreCommand {
-    /// Copy all state into an empty store of another engine, and verify it. No server may run on either.
+    /// Copy all data to an empty store and verify the copy. Stop all servers that use either store
+    /// first.
     Copy(CopyOptions),
-    /// Write a server's embedded store and its authority into one new file; the server may run.
+    /// Back up an embedded store and its CA to a file. The server can keep running.
     Backup(BackupOptions),
-    /// Make a new data directory from a backup.
+    /// Restore a backup into a new data directory.
     Restore(RestoreOptions),
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct CopyOptions {
-    /// `embedded:DIR` (a data directory), or `etcd=URL[,URL...]`.
-    #[arg(long, value_name = "STORE", value_parser = parse_place)]
-    pub from: StorePlace,
-    /// The same; must be empty.
-    #[arg(long, value_name = "STORE", value_parser = parse_place)]
-    pub to: StorePlace,
+    /// Source store: `embedded:DIR` for a data directory, or `etcd=URL[,URL...]`.
+    #[arg(long, value_name = "STORE", value_parser = parse_location)]
+    pub from: StoreLocation,
+    /// Destination store, in the same format as --from; must be empty.
+    #[arg(long, value_name = "STORE", value_parser = parse_location)]
+    pub to: StoreLocation,
     #[command(flatten)]
     pub etcd: EtcdFlags,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct BackupOptions {
-    /// The new file.
+    /// Backup file to create.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Data directory of the server [default: as for `server`].
+    /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct RestoreOptions {
-    /// The backup.
+    /// Backup file to restore.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// The new data directory [default: as for `server`].
+    /// Data directory to restore into [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
 
-/// One end of a copy.
+/// The source or destination of a copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StorePlace {
+pub enum StoreLocation {
     Embedded(PathBuf),
     Etcd(Vec<String>),
 }
 
-impl std::fmt::Display for StorePlace {
+impl std::fmt::Display for StoreLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            StorePlace::Embedded(directory) => write!(f, "embedded:{}", directory.display()),
-            StorePlace::Etcd(members) => write!(f, "etcd={}", members.join(",")),
+            StoreLocation::Embedded(directory) => write!(f, "embedded:{}", directory.display()),
+            StoreLocation::Etcd(endpoints) => write!(f, "etcd={}", endpoints.join(",")),
         }
     }
 }
 
-fn parse_place(text: &str) -> Result<StorePlace, String> {
+fn parse_location(text: &str) -> Result<StoreLocation, String> {
     match text.strip_prefix("embedded:") {
-        Some(directory) if !directory.is_empty() => Ok(StorePlace::Embedded(directory.into())),
-        _ => etcd_members(text).map(StorePlace::Etcd).map_err(|_| "expected embedded:DIR or etcd=URL[,URL...]".into()),
+        Some(directory) if !directory.is_empty() => Ok(StoreLocation::Embedded(directory.into())),
+        _ => parse_etcd_endpoints(text).map(StoreLocation::Etcd).map_err(|_| "expected embedded:DIR or etcd=URL[,URL...]".into()),
     }
 }
 
+/// The backend selected with `--store`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreChoice {
     Embedded,
-    /// Members' addresses.
+    /// An etcd cluster with these endpoint URLs.
     Etcd(Vec<String>),
 }
 
 fn parse_store(text: &str) -> Result<StoreChoice, String> {
     match text {
         "embedded" => Ok(StoreChoice::Embedded),
-        _ => etcd_members(text).map(StoreChoice::Etcd),
+        _ => parse_etcd_endpoints(text).map(StoreChoice::Etcd),
     }
 }
 
@@ -130,13 +132,13 @@ fn parse_limit(text: &str) -> Result<usize, String> {
     bytes.filter(|bytes| *bytes >= 1 << 20).ok_or_else(|| "expected a size of 1Mi or more, such as 512Mi or 4Gi".into())
 }
 
-/// `etcd=URL[,URL...]`.
-fn etcd_members(text: &str) -> Result<Vec<String>, String> {
+/// Parses `etcd=URL[,URL...]`.
+fn parse_etcd_endpoints(text: &str) -> Result<Vec<String>, String> {
     let Some(list) = text.strip_prefix("etcd=") else { return Err("expected embedded or etcd=URL[,URL...]".into()) };
-    let members: Vec<String> = list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
-    match members.iter().find(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
-        Some(url) => Err(format!("{url:?} is not an address like https://10.0.0.1:2379")),
-        None => Ok(members),
+    let endpoints: Vec<String> = list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
+    match endpoints.iter().find(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
+        Some(url) => Err(format!("invalid endpoint {url:?}; expected a URL such as https://10.0.0.1:2379")),
+        None => Ok(endpoints),
     }
 }
 
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits() {
+    fn parses_size_limits() {
         assert_eq!(["1Mi", "4Gi", "2000000"].map(parse_limit), [Ok(1 << 20), Ok(4 << 30), Ok(2_000_000)]);
         for text in ["", "0", "-1Gi", "512m", "512", "1GiB"] {
             assert!(parse_limit(text).is_err(), "{text}");
@@ -153,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn stores() {
+    fn parses_store_flag() {
         assert_eq!(parse_store("embedded"), Ok(StoreChoice::Embedded));
-        let members = vec!["https://a:1".to_owned(), "https://b:2".to_owned()];
-        assert_eq!(parse_store("etcd=https://a:1,https://b:2/"), Ok(StoreChoice::Etcd(members)));
+        let endpoints = vec!["https://a:1".to_owned(), "https://b:2".to_owned()];
+        assert_eq!(parse_store("etcd=https://a:1,https://b:2/"), Ok(StoreChoice::Etcd(endpoints)));
         for text in ["etcd", "etcd=", "etcd=a:1", "sqlite", "etcd=https://a:1,"] {
             assert!(parse_store(text).is_err(), "{text}");
         }

@@ -11,61 +11,75 @@ use kube::config::Kubeconfig;
 
 use crate::host::node_address;
 
-/// The user of `DIR/kubeconfig`.
+/// The user name and groups in `DIR/kubeconfig`.
 pub const ADMINISTRATOR: (&str, &[&str]) = ("kubernetes-admin", &["system:masters"]);
 
-/// This machine's server as other machines reach it: 0.0.0.0 would be each one's own.
-pub fn for_others(server: &str) -> String {
-    let own = format!("//{}:", node_address(Ipv4Addr::UNSPECIFIED.into()));
-    server.replace("//0.0.0.0:", &own).replace("//[::]:", &own)
+/// Replaces a wildcard address in a server URL with one that other hosts can reach.
+pub fn external_url(server: &str) -> String {
+    let host_address = format!("//{}:", node_address(Ipv4Addr::UNSPECIFIED.into()));
+    server.replace("//0.0.0.0:", &host_address).replace("//[::]:", &host_address)
 }
 
-/// The cluster that a kubeconfig file's current context means.
-pub async fn cluster_of(path: &Path) -> anyhow::Result<kube::Config> {
+/// Loads the current context of a kubeconfig file.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or invalid.
+pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
     let kubeconfig = Kubeconfig::read_from(path).with_context(|| format!("read kubeconfig {}", path.display()))?;
-    let named = names_proxy(&kubeconfig);
+    let explicit_proxy = has_proxy_url(&kubeconfig);
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await;
-    Ok(straight(config.with_context(|| format!("kubeconfig {}", path.display()))?, named))
+    Ok(strip_env_proxy(config.with_context(|| format!("kubeconfig {}", path.display()))?, explicit_proxy))
 }
 
-/// The cluster that every client means here: that of `$KUBECONFIG` or `~/.kube/config`, or the one whose Pod this is.
-pub async fn usual_cluster() -> anyhow::Result<kube::Config> {
-    let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    // Of several files, those that are missing are passed over, as by kubectl.
-    let files: Vec<PathBuf> = std::env::split_paths(&listed).filter(|file| file.exists()).collect();
+/// Loads the configuration from `$KUBECONFIG`, `~/.kube/config` or the in-cluster environment.
+///
+/// # Errors
+///
+/// Fails if no configuration is found, or if it is invalid.
+pub async fn infer_config() -> anyhow::Result<kube::Config> {
+    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    // Like kubectl, skip missing files.
+    let files: Vec<PathBuf> = std::env::split_paths(&paths).filter(|file| file.exists()).collect();
     if files.is_empty() {
-        let named = Kubeconfig::read().is_ok_and(|kubeconfig| names_proxy(&kubeconfig));
+        let explicit_proxy = Kubeconfig::read().is_ok_and(|kubeconfig| has_proxy_url(&kubeconfig));
         return match kube::Config::infer().await {
-            Ok(config) => Ok(straight(config, named)),
-            // It tells of the Pod first; its source, of the file that people mean.
+            Ok(config) => Ok(strip_env_proxy(config, explicit_proxy)),
+            // The outer message starts with the in-cluster failure. The source describes the
+            // kubeconfig, which is more useful.
             Err(error) => Err(anyhow::Error::msg(error.source().map_or_else(|| error.to_string(), ToString::to_string))),
         };
     }
     let merged = files.iter().try_fold(Kubeconfig::default(), |merged, file| merged.merge(Kubeconfig::read_from(file)?))?;
-    let named = names_proxy(&merged);
-    Ok(straight(kube::Config::from_custom_kubeconfig(merged, &Default::default()).await?, named))
+    let explicit_proxy = has_proxy_url(&merged);
+    Ok(strip_env_proxy(kube::Config::from_custom_kubeconfig(merged, &Default::default()).await?, explicit_proxy))
 }
 
-/// Without the proxy of `$HTTPS_PROXY`, which `kube` would take even on the way to 127.0.0.1, and then refuse. One that the kubeconfig
-/// names stays and is refused: there may be no other way.
-fn straight(mut config: kube::Config, names_proxy: bool) -> kube::Config {
-    if !names_proxy {
+/// Ignores `$HTTPS_PROXY`, which `kube` would apply even to 127.0.0.1 and then reject as
+/// unsupported. A proxy set in the kubeconfig is kept, and so reported as an error, because it may
+/// be the only route.
+fn strip_env_proxy(mut config: kube::Config, has_proxy_url: bool) -> kube::Config {
+    if !has_proxy_url {
         config.proxy_url = None;
     }
     config
 }
 
-/// Whether the cluster of the current context says by which proxy it is reached.
-fn names_proxy(kubeconfig: &Kubeconfig) -> bool {
+/// Returns whether the current context's cluster sets `proxy-url`.
+fn has_proxy_url(kubeconfig: &Kubeconfig) -> bool {
     let context = kubeconfig.contexts.iter().find(|context| Some(&context.name) == kubeconfig.current_context.as_ref());
     let cluster = context.and_then(|context| Some(&context.context.as_ref()?.cluster));
-    let cluster = kubeconfig.clusters.iter().find(|named| Some(&named.name) == cluster).and_then(|named| named.cluster.as_ref());
+    let cluster = kubeconfig.clusters.iter().find(|entry| Some(&entry.name) == cluster).and_then(|entry| entry.cluster.as_ref());
     cluster.is_some_and(|cluster| cluster.proxy_url.is_some())
 }
 
-/// A client of that cluster, with connections of its own.
-pub async fn client_of(path: &Path) -> anyhow::Result<kube::Client> {
-    Ok(kube::Client::try_from(cluster_of(path).await?)?)
+/// Builds a client with its own connection pool from a kubeconfig file.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or invalid.
+pub async fn load_client(path: &Path) -> anyhow::Result<kube::Client> {
+    Ok(kube::Client::try_from(load_config(path).await?)?)
 }
 
 #[cfg(test)]
@@ -73,12 +87,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_hear_an_address_that_is_not_their_own() {
-        assert_eq!(for_others("https://10.0.0.1:6443"), "https://10.0.0.1:6443");
+    fn external_url_replaces_wildcard_address() {
+        assert_eq!(external_url("https://10.0.0.1:6443"), "https://10.0.0.1:6443");
         for server in ["https://0.0.0.0:6443", "https://[::]:6443"] {
-            let told = for_others(server);
-            let address = told.strip_prefix("https://").and_then(|rest| rest.strip_suffix(":6443")).map(str::parse::<Ipv4Addr>);
-            assert!(matches!(address, Some(Ok(address)) if !address.is_unspecified()), "{told}");
+            let url = external_url(server);
+            let address = url.strip_prefix("https://").and_then(|rest| rest.strip_suffix(":6443")).map(str::parse::<Ipv4Addr>);
+            assert!(matches!(address, Some(Ok(address)) if !address.is_unspecified()), "{url}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Which requests a client sends again by itself when the server cannot answer now.
+//! A retry policy that does not duplicate creates.
 //!
-//! In: a cluster, a policy of `kube`. Out: a client. Never: a second POST after a first that may have been stored: with a generated name
-//! that would be a second Pod, or a second Job.
+//! A POST that may have been applied is not retried, because with `generateName` that would create
+//! a second Pod or Job.
 
 use http::{Method, Request, Response, StatusCode};
 use kube::client::{Body, ClientBuilder, retry::RetryPolicy};
@@ -11,25 +11,30 @@ use tower::{
     retry::{Policy, RetryLayer},
 };
 
-/// Requests of one client that wait to be sent; further ones wait for a place.
-const QUEUED_REQUESTS: usize = 1024;
+/// The capacity of a client's request buffer. Further requests wait.
+const MAX_QUEUED_REQUESTS: usize = 1024;
 
-pub fn client(mut cluster: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
-    cluster.default_retry = false;
-    let retries = RetryLayer::new(CreatesOnce(policy));
-    Ok(ClientBuilder::try_from(cluster)?.with_layer(&BufferLayer::new(QUEUED_REQUESTS)).with_layer(&retries).build())
+/// Builds a client that retries according to `policy`, but retries a POST only after a 429.
+///
+/// # Errors
+///
+/// Fails if the TLS, proxy or authentication settings are invalid.
+pub fn build_client(mut config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
+    config.default_retry = false;
+    let retries = RetryLayer::new(SafeRetryPolicy(policy));
+    Ok(ClientBuilder::try_from(config)?.with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS)).with_layer(&retries).build())
 }
 
 #[derive(Clone)]
-struct CreatesOnce(RetryPolicy);
+struct SafeRetryPolicy(RetryPolicy);
 
-impl<B> Policy<Request<Body>, Response<B>, BoxError> for CreatesOnce {
+impl<B> Policy<Request<Body>, Response<B>, BoxError> for SafeRetryPolicy {
     type Future = tokio::time::Sleep;
 
     fn retry(&mut self, request: &mut Request<Body>, result: &mut Result<Response<B>, BoxError>) -> Option<Self::Future> {
-        // Only 429 says that nothing was done.
-        let was_not_begun = result.as_ref().is_ok_and(|response| response.status() == StatusCode::TOO_MANY_REQUESTS);
-        if request.method() == Method::POST && !was_not_begun { None } else { self.0.retry(request, result) }
+        // Only 429 guarantees that the request had no effect.
+        let was_throttled = result.as_ref().is_ok_and(|response| response.status() == StatusCode::TOO_MANY_REQUESTS);
+        if request.method() == Method::POST && !was_throttled { None } else { self.0.retry(request, result) }
     }
 
     fn clone_request(&mut self, request: &Request<Body>) -> Option<Request<Body>> {
@@ -43,13 +48,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_creation_is_sent_again_only_if_it_was_not_begun() {
+    async fn retries_post_only_after_429() {
         let rows =
             [("POST", 429, true), ("POST", 503, false), ("POST", 504, false), ("GET", 504, true), ("PUT", 503, true), ("GET", 500, false)];
-        for (method, code, again) in rows {
+        for (method, code, should_retry) in rows {
             let mut request = Request::builder().method(method).body(Body::empty()).unwrap();
-            let mut answer = Ok(Response::builder().status(code).body(()).unwrap());
-            assert_eq!(CreatesOnce(RetryPolicy::default()).retry(&mut request, &mut answer).is_some(), again, "{method} {code}");
+            let mut response = Ok(Response::builder().status(code).body(()).unwrap());
+            assert_eq!(SafeRetryPolicy(RetryPolicy::default()).retry(&mut request, &mut response).is_some(), should_retry, "{method} {code}");
         }
     }
 }

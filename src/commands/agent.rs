@@ -1,7 +1,7 @@
-//! `piecework agent`: this machine as one more node of a server elsewhere.
+//! `piecework agent`: runs this host as a node of a remote server.
 //!
-//! In: options, a bootstrap token for the first time. Out: a `ready` line on stdout, then Pods that run here, until a signal. Never: stops
-//! containers when it ends, unless the host shuts down. They outlive the agent, and the next start finds them.
+//! Prints a `ready` line once the Node is registered, and runs until it receives a signal. Unless
+//! the host is shutting down, containers outlive the agent and are adopted at its next start.
 
 use std::{
     convert::Infallible,
@@ -22,10 +22,10 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     cli::AgentOptions,
     data_dir,
-    host::{address_towards, node_name},
+    host::{source_address_for, node_name},
     node::{
-        ended, ownership,
-        runtime::{Containers, host_is_shutting_down},
+        describe_exit, ownership,
+        runtime::{NodeRuntime, host_is_shutting_down},
     },
     process::signals,
 };
@@ -33,23 +33,23 @@ use crate::{
 pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
     piecework_runtime::check_privileges()?;
-    let state = data_dir::prepare(options.data_dir.clone())?;
+    let state_dir = data_dir::prepare(options.data_dir.clone())?;
     let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
-    let name = options.node_name.clone().or(ownership::kept_name(&state)?).unwrap_or_else(node_name);
+    let name = options.node_name.clone().or(ownership::saved_node_name(&state_dir)?).unwrap_or_else(node_name);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    // Before anything is asked of the server: two agents in one directory would be one node twice.
-    let _lock = ownership::lock(&state).await?;
-    let wish = &options.node;
-    let owner = ownership::Owner { node: &name, cluster: "", runtime: &wish.runtime };
-    ownership::check(&state, &owner)?;
-    let containers = Containers::open(
-        &wish.runtime,
-        &state,
-        &state.join("images"),
-        wish.registries.to_config(),
-        wish.allow_host_image,
-        wish.cni(),
-        wish.default_ulimit.clone(),
+    // Lock before contacting the server. Two agents in one directory would act as the same node.
+    let _lock = ownership::lock(&state_dir).await?;
+    let node_flags = &options.node;
+    let owner = ownership::Owner { node: &name, cluster: "", runtime: &node_flags.runtime };
+    ownership::check(&state_dir, &owner)?;
+    let containers = NodeRuntime::open(
+        &node_flags.runtime,
+        &state_dir,
+        &state_dir.join("images"),
+        node_flags.registries.to_config(),
+        node_flags.allow_host_image,
+        node_flags.cni(),
+        node_flags.default_ulimit.clone(),
     )
     .await?;
 
@@ -61,24 +61,24 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     };
     let joined = tokio::select! {
         biased;
-        () = signals::raised(&mut shutdown) => {
+        () = signals::wait_for_shutdown(&mut shutdown) => {
             detect_host_shutdown.await;
-            return containers.finish_shutdown(&host_shutdown, &state.join("node")).await;
+            return containers.finish_shutdown(&host_shutdown, &state_dir.join("node")).await;
         }
-        joined = join(&options, server, &name, &state, clock.clone()) => joined?,
+        joined = join(&options, server, &name, &state_dir, clock.clone()) => joined?,
     };
-    // Only now: a name that the server does not let in must not be kept for the next start.
-    ownership::claim(&state, &owner)?;
-    let (registered, known) = oneshot::channel();
-    let node_options = node_options(&options, &name, &state, &joined, registered, host_shutdown.clone())?;
-    let Joined { membership, address, .. } = joined;
+    // Claim only after joining, so that a rejected node name is not saved for the next start.
+    ownership::claim(&state_dir, &owner)?;
+    let (registered, registration_done) = oneshot::channel();
+    let node_options = node_options(&options, &name, &state_dir, &joined, registered, host_shutdown.clone())?;
+    let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
     let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
     let mut agent = tokio::spawn(piecework_node::run(node_options, membership.client.clone(), runtime, images, clock, stopped));
-    let telling = async {
-        if known.await.is_ok() {
+    let announce_ready = async {
+        if registration_done.await.is_ok() {
             let mut stdout = std::io::stdout().lock();
-            // A closed stdout is no reason to stop.
+            // Keep running even if stdout is closed.
             let _ = writeln!(stdout, "ready: node {name} of {} ({address})", options.server);
             let _ = stdout.flush();
         }
@@ -86,63 +86,63 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     };
     tokio::select! {
         biased;
-        () = signals::raised(&mut shutdown) => {}
-        result = &mut agent => bail!(ended(result)),
-        never = membership.keep() => match never {},
-        never = telling => match never {},
+        () = signals::wait_for_shutdown(&mut shutdown) => {}
+        result = &mut agent => bail!(describe_exit(result)),
+        never = membership.renew_certificates() => match never {},
+        never = announce_ready => match never {},
     }
     detect_host_shutdown.await;
     let _ = stop.send(true);
     agent.await.context("node agent")??;
-    containers.finish_shutdown(&host_shutdown, &state.join("node")).await?;
+    containers.finish_shutdown(&host_shutdown, &state_dir.join("node")).await?;
     containers.close().await
 }
 
-/// This machine as a node of the server.
-struct Joined {
+/// The result of joining a server.
+struct JoinedNode {
     membership: Membership,
-    /// Where the server is.
+    /// The API server's address.
     api: SocketAddr,
-    /// Under which others reach this machine.
+    /// This node's advertised address.
     address: IpAddr,
 }
 
-/// Asks until the server answers.
-async fn join(options: &AgentOptions, server: Server, name: &str, state: &Path, clock: Arc<dyn Clock>) -> anyhow::Result<Joined> {
+/// Joins the server, retrying until it is reachable.
+async fn join(options: &AgentOptions, server: Server, name: &str, state_dir: &Path, clock: Arc<dyn Clock>) -> anyhow::Result<JoinedNode> {
     let api = loop {
         match server.resolve().await {
             Ok(api) => break api,
             Err(error) => {
-                tracing::warn!("{error}; trying again");
+                tracing::warn!("{error}; retrying");
                 tokio::time::sleep(piecework_join::limits::RETRY_CAP).await;
             }
         }
     };
-    let address = options.node_ip.map_or_else(|| address_towards(api.ip()), Ok)?;
-    let entry = piecework_join::Options {
+    let address = options.node_ip.map_or_else(|| source_address_for(api.ip()), Ok)?;
+    let join_options = piecework_join::Options {
         server,
-        token: options.token_file.as_deref().map(token_of).transpose()?.flatten(),
+        token: options.token_file.as_deref().map(read_token).transpose()?.flatten(),
         trust: Trust { certificate: options.ca_file.as_deref().map(read).transpose()?, hashes: options.ca_cert_hash.clone() },
-        directory: state.join("node-identity"),
+        directory: state_dir.join("node-identity"),
         node_name: name.to_owned(),
         address,
     };
-    let membership = piecework_join::enter(entry, clock).await?;
-    Ok(Joined { membership, api, address })
+    let membership = piecework_join::join(join_options, clock).await?;
+    Ok(JoinedNode { membership, api, address })
 }
 
-/// `registered`: told when the Node is there.
+/// Builds the agent's options. `registered` is notified once the Node exists.
 fn node_options(
     options: &AgentOptions,
     name: &str,
-    state: &Path,
-    joined: &Joined,
+    state_dir: &Path,
+    joined: &JoinedNode,
     registered: oneshot::Sender<()>,
     host_shutdown: HostShutdown,
 ) -> anyhow::Result<piecework_node::Options> {
     let service_range = options.service_cidr.map_or_else(|| cluster_ip::range().parse(), Ok).map_err(anyhow::Error::msg)?;
     let registration = Registration {
-        identity: data_dir::identity(state)?,
+        identity: data_dir::identity(state_dir)?,
         address: joined.address,
         port: options.port,
         labels: options.node_labels.iter().cloned().collect(),
@@ -152,7 +152,7 @@ fn node_options(
     };
     Ok(piecework_node::Options {
         node_name: name.to_owned(),
-        data_dir: state.join("node"),
+        data_dir: state_dir.join("node"),
         cluster: Some(ClusterNetwork { api: joined.api, service_range }),
         tls: Pki::agent_config_with(&joined.membership.ca_pem, joined.membership.serving.clone())?,
         registration,
@@ -167,16 +167,17 @@ fn read(path: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))
 }
 
-/// `None`: the file is gone, as it may be once this machine has a certificate.
-fn token_of(path: &Path) -> anyhow::Result<Option<Token>> {
+/// Reads a bootstrap token. Returns `None` if the file is missing, which is fine once the node has
+/// a certificate.
+fn read_token(path: &Path) -> anyhow::Result<Option<Token>> {
     if !path.exists() {
-        tracing::info!("there is no {}: without it only a machine that has joined before gets in", path.display());
+        tracing::info!("token file {} not found; this node can only connect if it has joined before", path.display());
         return Ok(None);
     }
     let text = read(path)?;
     let line = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
     let token = Token::parse(line);
-    token.map(Some).with_context(|| format!("{} holds no bootstrap token like abcdef.0123456789abcdef", path.display()))
+    token.map(Some).with_context(|| format!("{} does not contain a bootstrap token of the form abcdef.0123456789abcdef", path.display()))
 }
 
 #[cfg(test)]
@@ -184,14 +185,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_in_files() {
+    fn reads_token_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("token");
-        std::fs::write(&file, "# of the lab\n\n abcdef.0123456789abcdef \n").unwrap();
-        assert_eq!(token_of(&file).unwrap().unwrap().id, "abcdef");
+        std::fs::write(&file, "# comment\n\n abcdef.0123456789abcdef \n").unwrap();
+        assert_eq!(read_token(&file).unwrap().unwrap().id, "abcdef");
         std::fs::write(&file, "secret").unwrap();
-        assert!(!format!("{:#}", token_of(&file).unwrap_err()).contains("secret"));
+        assert!(!format!("{:#}", read_token(&file).unwrap_err()).contains("secret"));
         std::fs::remove_file(&file).unwrap();
-        assert!(token_of(&file).unwrap().is_none());
+        assert!(read_token(&file).unwrap().is_none());
     }
 }

@@ -1,7 +1,6 @@
-//! `piecework controllers`: the same controllers, pointed at any Kubernetes API server.
+//! `piecework controllers`: runs the controllers against any Kubernetes API server.
 //!
-//! In: the options, among them a kubeconfig. Out: controllers that work until a signal comes. Never: two processes at work on the same
-//! Jobs, unless `--leader-elect=false` allows it.
+//! Leader election keeps a single instance active, unless `--leader-elect=false` is set.
 
 use std::sync::Arc;
 
@@ -9,26 +8,26 @@ use anyhow::{Context, bail};
 use kube::client::retry::RetryPolicy;
 use piecework_client::{
     clock::SystemClock,
-    throttle::{considerate, unauthorized},
+    throttle::{with_limits, wait_until_unauthorized},
 };
 use piecework_controllers::Scope;
 
 use super::controller_options;
 use crate::{
     cli::ControllersOptions,
-    client::{kubeconfig::cluster_of, retry},
+    client::{kubeconfig::load_config, retry},
     host::process_identity,
     process::signals,
 };
 
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::shutdown()?;
-    let direct = retry::client(cluster_of(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
-    let client = considerate(direct.clone());
+    let direct = retry::build_client(load_config(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
+    let client = with_limits(direct.clone());
     let scope = if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
     let controllers = piecework_controllers::Options { scope, ..controller_options(&options.jobs) };
-    // The Lease does not wait behind the Jobs.
+    // Use the unthrottled client, so that Lease renewals do not queue behind Job requests.
     let elector =
         options.leader_elect.then(|| piecework_controllers::candidate(&direct, &controllers.scope, clock.clone(), process_identity()));
     let run = async {
@@ -39,11 +38,11 @@ pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     };
     tokio::select! {
         biased;
-        () = signals::raised(&mut shutdown) => {}
-        () = unauthorized(&direct) => bail!("the API server no longer accepts the credentials of the kubeconfig: renew them and start again"),
+        () = signals::wait_for_shutdown(&mut shutdown) => {}
+        () = wait_until_unauthorized(&direct) => bail!("the API server no longer accepts the kubeconfig's credentials; renew them and restart"),
         () = run => {}
     }
     let Some(elector) = elector else { return Ok(()) };
-    // The next one need not wait until the Lease has grown old.
-    elector.release().await.context("release the lease")
+    // Release the Lease so that a successor need not wait for it to expire.
+    elector.release().await.context("failed to release the leader lease")
 }

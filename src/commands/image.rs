@@ -1,7 +1,7 @@
-//! `piecework image`: the verbs of the local image store, on a data directory (a running server sees the change at once).
+//! `piecework image`: manages the images in a data directory. A running server sees changes
+//! immediately.
 //!
-//! In: a verb and the data directory. Out: the store as the verb leaves it. Never: a new directory where `--data-dir` names none that
-//! exists, except for verbs that fill the store.
+//! Only `import` and `pull` create a missing `--data-dir`.
 
 use anyhow::bail;
 use piecework_cli::image::ImageCommand;
@@ -10,9 +10,9 @@ use piecework_images::ImageStore;
 use crate::{cli::ImageOptions, data_dir};
 
 pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
-    let fills = matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
-    if let Some(directory) = options.data_dir.as_ref().filter(|directory| !fills && !directory.exists()) {
-        bail!("there is no data directory {}", directory.display());
+    let adds_images = matches!(options.command, ImageCommand::Import { .. } | ImageCommand::Pull { .. });
+    if let Some(directory) = options.data_dir.as_ref().filter(|directory| !adds_images && !directory.exists()) {
+        bail!("data directory {} does not exist", directory.display());
     }
     let directory = data_dir::prepare(options.data_dir)?;
     let store = ImageStore::open(&directory.join("images"))?.with_registries(options.registries.to_config());

@@ -10,7 +10,7 @@ use piecework_apiserver::pki::Pki;
 
 use crate::{
     cli::KubeconfigOptions,
-    client::kubeconfig::{ADMINISTRATOR, for_others},
+    client::kubeconfig::{ADMINISTRATOR, external_url},
     data_dir,
 };
 
@@ -21,12 +21,12 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     };
     let pki = directory.join("pki");
     if !pki.join("pki/ca.crt").exists() {
-        bail!("{} is not the data directory of a server that has run: name one with --data-dir", directory.display());
+        bail!("no CA found in {}; pass an initialized server data directory with --data-dir", directory.display());
     }
     let pki = Pki::open(&pki)?;
     let server = match options.server {
         Some(server) => server,
-        None => for_others(&address(&directory.join("kubeconfig"))?),
+        None => external_url(&read_server_url(&directory.join("kubeconfig"))?),
     };
     let text = match &options.user {
         None => pki.kubeconfig(&server, ADMINISTRATOR.0, ADMINISTRATOR.1),
@@ -35,9 +35,9 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     std::io::stdout().write_all(text?.as_bytes()).context("write to standard output")
 }
 
-/// Where the server of a kubeconfig is.
-fn address(path: &Path) -> anyhow::Result<String> {
-    let config = Kubeconfig::read_from(path).with_context(|| format!("read {} (or name the address with --server)", path.display()))?;
+/// Reads the server URL from a kubeconfig file.
+fn read_server_url(path: &Path) -> anyhow::Result<String> {
+    let config = Kubeconfig::read_from(path).with_context(|| format!("failed to read {} (use --server to set the URL)", path.display()))?;
     let server = config.clusters.into_iter().filter_map(|cluster| cluster.cluster?.server).next();
-    server.with_context(|| format!("{} names no server: use --server", path.display()))
+    server.with_context(|| format!("{} has no server URL; use --server", path.display()))
 }

@@ -50,8 +50,8 @@ fn prepare(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.
 fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
     match command {
-        Command::Server(options) if !options.no_agent && options.node.runtime == RuntimeChoice::Own => Some(&mut options.data_dir),
-        Command::Agent(options) if options.node.runtime == RuntimeChoice::Own => Some(&mut options.data_dir),
+        Command::Server(options) if !options.no_agent && options.node.runtime == RuntimeChoice::Embedded => Some(&mut options.data_dir),
+        Command::Agent(options) if options.node.runtime == RuntimeChoice::Embedded => Some(&mut options.data_dir),
         Command::Run(options) if !options.attach => Some(&mut options.data_dir),
         // The command reports a mistyped directory, so it must not be created here.
         Command::Image(options) if options.data_dir.as_ref().is_none_or(|directory| directory.exists()) => Some(&mut options.data_dir),

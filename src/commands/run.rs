@@ -1,8 +1,8 @@
-//! `piecework run`: a Job to its end without a server.
+//! `piecework run`: runs a Job to completion on a temporary control plane, which is then removed
+//! with its containers.
 //!
-//! In: a manifest. Out: its logs on stdout, progress on stderr, the Job's outcome as exit code (0 complete, 1 failed, 2 refused, 130
-//! interrupted).
-//! Never: leaves the ephemeral house's containers or directory behind.
+//! Logs go to stdout and progress to stderr. The exit code is 0 if the Job completed, 1 if it
+//! failed, 2 if it was rejected, and 130 if interrupted.
 
 use std::process::ExitCode;
 
@@ -11,10 +11,10 @@ use piecework_cli::run::{Request, run};
 use super::{controller_options, verbs};
 use crate::{
     cli::RunOptions,
-    control_plane::{ControlPlane, config::Plan, store::StorePlan},
+    control_plane::{ControlPlane, config::ControlPlaneConfig, store::StoreConfig},
     data_dir::{
         self,
-        ephemeral::{self, Ephemeral},
+        ephemeral::{self, EphemeralDir},
     },
     process::signals,
 };
@@ -24,31 +24,31 @@ pub async fn execute(options: RunOptions) -> anyhow::Result<ExitCode> {
     if options.attach {
         let client = verbs::client().await?;
         let namespace = options.namespace.unwrap_or_else(|| client.default_namespace().to_owned());
-        let request = Request { file: options.file, namespace, is_own_server: false };
+        let request = Request { file: options.file, namespace, is_ephemeral_server: false };
         return Ok(ExitCode::from(run(client, request, interrupts).await));
     }
     let namespace = options.namespace.unwrap_or_else(|| "default".to_owned());
-    let request = Request { file: options.file, namespace, is_own_server: true };
+    let request = Request { file: options.file, namespace, is_ephemeral_server: true };
     let base = data_dir::prepare(options.data_dir)?;
     ephemeral::collect_abandoned(&base).await;
-    let ephemeral = Ephemeral::new(&base)?;
-    let plan = Plan {
+    let ephemeral = EphemeralDir::new(&base)?;
+    let config = ControlPlaneConfig {
         images: base.join("images"),
         agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         rlimits: options.default_ulimit,
-        ..Plan::short_lived(ephemeral.path().to_path_buf(), StorePlan::Discarded, controller_options(&options.jobs))
+        ..ControlPlaneConfig::ephemeral(ephemeral.path().to_path_buf(), StoreConfig::Temporary, controller_options(&options.jobs))
     };
-    let mut house = ControlPlane::start(plan).await?;
-    let client = house.admin();
+    let mut control_plane = ControlPlane::start(config).await?;
+    let client = control_plane.admin_client();
     let code = tokio::select! {
         biased;
         code = run(client, request, interrupts) => code,
-        // Its other parts cannot be stopped in order then; the next run collects what is left.
-        error = house.broken() => return Err(error),
+        // A clean shutdown is no longer possible. The next run removes the leftovers.
+        error = control_plane.wait_for_failure() => return Err(error),
     };
-    house.stop(true).await?;
+    control_plane.stop(true).await?;
     ephemeral.remove()?;
     Ok(ExitCode::from(code))
 }

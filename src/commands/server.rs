@@ -1,6 +1,6 @@
-//! `piecework server`: the house until a signal.
+//! `piecework server`: runs the control plane until it receives a signal.
 //!
-//! In: options. Out: `DIR/kubeconfig`, then one `ready` line on stdout. Never: says `ready` before a client could work.
+//! Writes `DIR/kubeconfig`, and prints a `ready` line once clients can use the server.
 
 use std::io::Write;
 
@@ -8,8 +8,8 @@ use piecework_apiserver::NodeLossTolerations;
 
 use super::controller_options;
 use crate::{
-    cli::{ServerOptions, idle_flags},
-    control_plane::{ControlPlane, config::Plan},
+    cli::{ServerOptions, ignored_flag_warnings},
+    control_plane::{ControlPlane, config::ControlPlaneConfig},
     data_dir,
     host::node_name,
     node::{ownership, runtime::host_is_shutting_down},
@@ -18,14 +18,14 @@ use crate::{
 
 pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if options.no_agent || options.no_controllers {
-        idle_flags(std::env::args_os()).iter().for_each(|warning| tracing::warn!("{warning}"));
+        ignored_flag_warnings(std::env::args_os()).iter().for_each(|warning| tracing::warn!("{warning}"));
     }
     let mut shutdown = signals::shutdown()?;
     let state = data_dir::prepare(options.data_dir)?;
-    let store = options.store.plan("")?;
-    let kept = ownership::kept_name(&state)?.filter(|_| !options.no_agent);
-    let name = options.node_name.or(kept).unwrap_or_else(node_name);
-    let plan = Plan {
+    let store = options.store.to_config("")?;
+    let saved_name = ownership::saved_node_name(&state)?.filter(|_| !options.no_agent);
+    let name = options.node_name.or(saved_name).unwrap_or_else(node_name);
+    let config = ControlPlaneConfig {
         images: state.join("images"),
         state,
         store,
@@ -40,14 +40,14 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         }),
         node_name: name,
         audit_log: options.audit_log,
-        tokens: options.token_auth_file,
+        token_file: options.token_auth_file,
         registries: options.node.registries.to_config(),
         housekeeping: options.node.housekeeping()?,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
         cni: options.node.cni(),
         rlimits: options.node.default_ulimit.clone(),
-        names: options.tls_san,
+        extra_sans: options.tls_san,
         node_ip: options.node_ip,
         agent_port: options.agent_port,
         tolerations: Some(NodeLossTolerations {
@@ -55,27 +55,27 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
             unreachable: options.default_unreachable_toleration_seconds.into(),
         }),
     };
-    let mut house = ControlPlane::start(plan).await?;
+    let mut control_plane = ControlPlane::start(config).await?;
     {
         let mut stdout = std::io::stdout().lock();
-        // A closed stdout is no reason to stop serving.
-        let _ = writeln!(stdout, "ready: https://{} (KUBECONFIG={})", house.address, house.kubeconfig.display());
+        // Keep serving even if stdout is closed.
+        let _ = writeln!(stdout, "ready: https://{} (KUBECONFIG={})", control_plane.address, control_plane.kubeconfig.display());
         let _ = stdout.flush();
     }
     tokio::select! {
         biased;
-        () = signals::raised(&mut shutdown) => {}
-        error = house.broken() => return Err(error),
+        () = signals::wait_for_shutdown(&mut shutdown) => {}
+        error = control_plane.wait_for_failure() => return Err(error),
     }
     if !options.no_agent && host_is_shutting_down().await {
-        house.begin_host_shutdown(options.node.shutdown_grace_period);
+        control_plane.begin_host_shutdown(options.node.shutdown_grace_period);
     }
-    let left = house.stop(false).await?;
-    if left > 0 {
-        // Nobody may be reading any more.
+    let running = control_plane.stop(false).await?;
+    if running > 0 {
+        // stderr may be closed.
         let _ = writeln!(
             std::io::stderr(),
-            "{left} containers run on, and the next start finds them; to end them before: kubectl delete cronjobs,jobs,pods --all -A"
+            "{running} containers are still running and will be adopted at the next start; to stop them, run `kubectl delete cronjobs,jobs,pods --all -A` before stopping the server"
         );
     }
     Ok(())

@@ -1,7 +1,6 @@
-//! `piecework token create`: lets another machine join.
+//! `piecework token create`: creates a bootstrap token for joining a node.
 //!
-//! In: the administrator's kubeconfig of a server. Out: a new bootstrap token on stdout, how to use it on stderr. Never: a token that was
-//! made before.
+//! Prints the token to stdout and the join command to stderr.
 
 use std::{
     fs::File,
@@ -19,7 +18,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use super::verbs;
 use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
-    client::kubeconfig::{cluster_of, for_others, usual_cluster},
+    client::kubeconfig::{load_config, external_url, infer_config},
     data_dir,
 };
 
@@ -32,33 +31,33 @@ pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
 }
 
 async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
-    if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::valid_group(group)) {
-        bail!("--group {group}: groups of tokens are called system:bootstrappers:NAME, with a-z, 0-9, : and - in the name");
+    if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::is_valid_group(group)) {
+        bail!("--group {group}: expected system:bootstrappers:NAME, where NAME contains only a-z, 0-9, ':' and '-'");
     }
     let config = match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig"))) {
-        Some(file) => cluster_of(&file).await,
-        None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => usual_cluster().await,
-        None => cluster_of(&data_dir::default_path()?.join("kubeconfig")).await,
+        Some(file) => load_config(&file).await,
+        None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => infer_config().await,
+        None => load_config(&data_dir::default_path()?.join("kubeconfig")).await,
     };
-    let config = config.context("name the data directory of a server with --data-dir, or a file with --kubeconfig")?;
+    let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = verbs::connect(config)?;
 
     let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
     let expires = if ttl.is_zero() { None } else { Some(SystemClock.now().checked_add(ttl).context("--ttl")?) };
-    let token = Token { id: random(ID_LENGTH)?, secret: random(SECRET_LENGTH)? };
-    let secret = bootstrap_token::secret(&token, expires, &options.groups, &options.description);
+    let token = Token { id: random_string(ID_LENGTH)?, secret: random_string(SECRET_LENGTH)? };
+    let secret = bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
     let secret: Secret = piecework_codec::from_value(&secret)?;
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     secrets.create(&PostParams::default(), &secret).await.context("create the token")?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret).context("write the token to standard output")?;
-    let url = for_others(url.trim_end_matches('/'));
-    let _ = writeln!(stderr(), "on the other machine: piecework agent --server {url} --token-file FILE{pin}");
+    let url = external_url(url.trim_end_matches('/'));
+    let _ = writeln!(stderr(), "to join a node, run: piecework agent --server {url} --token-file FILE{pin}");
     if ["://127.", "://localhost", "://[::1]"].iter().any(|loopback| url.contains(loopback)) {
         let _ = writeln!(
             stderr(),
-            "but no other machine reaches {url}: start the server with --listen ADDRESS:6443, an address of this machine"
+            "warning: other hosts cannot reach {url}; start the server with --listen ADDRESS:6443, using an external address of this host"
         );
     }
     Ok(())
@@ -70,18 +69,18 @@ fn pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
     flags.collect::<Result<String, _>>().map_err(anyhow::Error::msg).context("read the CA bundle of the kubeconfig")
 }
 
-/// So many characters from the kernel's generator, each as likely as any other.
-fn random(length: usize) -> anyhow::Result<String> {
+/// Returns `length` uniformly random characters from `/dev/urandom`.
+fn random_string(length: usize) -> anyhow::Result<String> {
     let mut text = String::new();
     let mut source = File::open("/dev/urandom").context("open /dev/urandom")?;
     let mut byte = [0_u8];
-    // The largest multiple of the alphabet's size that a byte can hold: above it, the first letters would be likelier.
-    let fair = u8::MAX - u8::MAX % ALPHABET.len() as u8;
+    // Reject bytes beyond the last multiple of the alphabet size to avoid modulo bias.
+    let unbiased_limit = u8::MAX - u8::MAX % ALPHABET.len() as u8;
     while text.len() < length {
         if source.read(&mut byte).context("read /dev/urandom")? == 0 {
-            bail!("/dev/urandom ended");
+            bail!("unexpected end of /dev/urandom");
         }
-        if byte[0] < fair {
+        if byte[0] < unbiased_limit {
             text.push(char::from(ALPHABET[usize::from(byte[0]) % ALPHABET.len()]));
         }
     }
@@ -101,9 +100,9 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_well_formed_and_new() {
-        let make = || format!("{}.{}", random(ID_LENGTH).unwrap(), random(SECRET_LENGTH).unwrap());
-        let (one, other) = (make(), make());
-        assert!(Token::parse(&one).is_some() && Token::parse(&other).is_some() && one != other, "{one} {other}");
+    fn generates_valid_distinct_tokens() {
+        let generate = || format!("{}.{}", random_string(ID_LENGTH).unwrap(), random_string(SECRET_LENGTH).unwrap());
+        let (first, second) = (generate(), generate());
+        assert!(Token::parse(&first).is_some() && Token::parse(&second).is_some() && first != second, "{first} {second}");
     }
 }

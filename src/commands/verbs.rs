@@ -1,7 +1,4 @@
-//! The everyday verbs, spelled as kubectl spells them.
-//!
-//! In: a verb; `$KUBECONFIG`, or the default server's kubeconfig on this machine. Out: the exit code. Never: the default server when
-//! `$KUBECONFIG` names another.
+//! Connects the kubectl-style subcommands to a server.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -10,36 +7,46 @@ use kube::client::retry::RetryPolicy;
 
 use crate::{
     client::{
-        kubeconfig::{cluster_of, usual_cluster},
+        kubeconfig::{load_config, infer_config},
         retry,
     },
     data_dir,
 };
 
-/// How often a verb asks again when the server says that it cannot answer now, as kubectl does. Then the user hears why.
+/// The number of retries while the server is busy, as in kubectl.
 const BUSY_RETRIES: u32 = 10;
-/// Pauses between these, the first and the longest, where the server names none.
-const BUSY_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
+/// The initial and maximum retry delay if the server sends no `Retry-After`.
+const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 
 pub async fn execute(verb: piecework_cli::Verb) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(piecework_cli::run_verb(client().await?, verb).await))
 }
 
-/// `$KUBECONFIG`; without it the server of the default data directory, if there is one, or else what every client takes.
+/// Builds a client from `$KUBECONFIG`, the default data directory's kubeconfig, or the standard
+/// locations, in that order.
+///
+/// # Errors
+///
+/// Fails if no valid configuration is found.
 pub async fn client() -> anyhow::Result<kube::Client> {
-    let named = std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
-    // Who has no home has no such directory either.
+    let has_kubeconfig_env = std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty());
+    // There is no default directory without a home directory.
     let default = data_dir::default_path().ok().map(|directory| directory.join("kubeconfig"));
-    let cluster = match default.filter(|file| !named && file.exists()) {
-        Some(file) => cluster_of(&file).await,
-        None => usual_cluster().await,
+    let config = match default.filter(|file| !has_kubeconfig_env && file.exists()) {
+        Some(file) => load_config(&file).await,
+        None => infer_config().await,
     };
-    let client = cluster.and_then(connect);
-    client.context("no server to talk to: start `piecework server` and set KUBECONFIG=DIR/kubeconfig")
+    let client = config.and_then(connect);
+    client.context("no server is configured: start `piecework server` and set KUBECONFIG=DIR/kubeconfig")
 }
 
-/// kube's own retries are made for controllers: they go on in silence for minutes.
-pub fn connect(cluster: kube::Config) -> anyhow::Result<kube::Client> {
-    let [first, longest] = BUSY_PAUSES;
-    Ok(retry::client(cluster, RetryPolicy::new(first, longest, BUSY_RETRIES, true)?)?)
+/// Builds a client for interactive use. kube's default policy suits controllers and retries
+/// silently for minutes.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid.
+pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
+    let [initial, max] = BUSY_BACKOFF;
+    Ok(retry::build_client(config, RetryPolicy::new(initial, max, BUSY_RETRIES, true)?)?)
 }

@@ -1,6 +1,4 @@
-//! What a house is put together from.
-//!
-//! In: flags, or nothing. Out: a description that `ControlPlane::start` follows. Never: an effect.
+//! The configuration of a control plane.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -10,20 +8,21 @@ use std::{
 use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
 use piecework_node::Housekeeping;
-use piecework_runtime::{Rlimit, linux::cni::Places};
+use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
-use super::store::StorePlan;
+use super::store::StoreConfig;
 use crate::{cli::node::RuntimeChoice, host::node_name};
 
-/// What to put together.
+/// Selects and configures the components to start.
 #[derive(Debug, Clone)]
-pub struct Plan {
-    /// Objects, certificates, Pod state. Exists and is private (see `data_dir`).
+pub struct ControlPlaneConfig {
+    /// The directory for objects, certificates and Pod state. Must have been set up by
+    /// `data_dir::prepare`.
     pub state: PathBuf,
-    pub store: StorePlan,
-    /// Bytes of objects from which on the store counts as full.
+    pub store: StoreConfig,
+    /// The total object size, in bytes, at which the store is full.
     pub store_limit: usize,
-    /// Bytes that the process may hold; None: a part of what there is.
+    /// The memory limit in bytes. Defaults to half of the available memory.
     pub memory_limit: Option<usize>,
     /// The image store.
     pub images: PathBuf,
@@ -34,31 +33,31 @@ pub struct Plan {
     pub registries: RegistryConfig,
     pub housekeeping: Housekeeping,
     /// More names and addresses for the server's certificate.
-    pub names: Vec<String>,
-    /// Of this machine's Node, where that is not the address that is listened on.
+    pub extra_sans: Vec<String>,
+    /// The node's address, if it differs from the listen address.
     pub node_ip: Option<IpAddr>,
-    /// On which that node is reached; 0: any.
+    /// The node agent's port. 0 picks a free one.
     pub agent_port: u16,
-    /// Where Pods are not to stay on lost nodes for the usual time.
+    /// Overrides how long Pods tolerate not-ready and unreachable nodes by default.
     pub tolerations: Option<NodeLossTolerations>,
     pub runtime: RuntimeChoice,
-    /// Pods may have the image of this machine's root filesystem.
+    /// Whether Pods may use the host's root filesystem as an image.
     pub host_image: bool,
-    /// Whose plugins make the Pods' network, if not the runtime itself.
-    pub cni: Option<Places>,
+    /// CNI directories, or `None` for the built-in network.
+    pub cni: Option<CniPaths>,
     /// Resource limits of every container.
     pub rlimits: Vec<Rlimit>,
-    /// Where requests are logged, if anywhere.
+    /// The audit log file.
     pub audit_log: Option<PathBuf>,
-    /// Where tokens of people are, if anywhere.
-    pub tokens: Option<PathBuf>,
+    /// The static token file.
+    pub token_file: Option<PathBuf>,
 }
 
-impl Plan {
-    /// A server on loopback that is over soon, with everything as the flags leave it; `state` has its images too, and it runs no
-    /// containers.
-    pub fn short_lived(state: PathBuf, store: StorePlan, controllers: piecework_controllers::Options) -> Self {
-        Plan {
+impl ControlPlaneConfig {
+    /// Returns the defaults for a temporary server on a free loopback port, without a node agent.
+    /// Images are stored under `state`.
+    pub fn ephemeral(state: PathBuf, store: StoreConfig, controllers: piecework_controllers::Options) -> Self {
+        ControlPlaneConfig {
             images: state.join("images"),
             state,
             store,
@@ -70,16 +69,16 @@ impl Plan {
             node_name: node_name(),
             registries: RegistryConfig::default(),
             housekeeping: Housekeeping::default(),
-            names: Vec::new(),
+            extra_sans: Vec::new(),
             node_ip: None,
             agent_port: 0,
             tolerations: None,
-            runtime: RuntimeChoice::Own,
+            runtime: RuntimeChoice::Embedded,
             host_image: false,
             cni: None,
             rlimits: Vec::new(),
             audit_log: None,
-            tokens: None,
+            token_file: None,
         }
     }
 }

@@ -1,7 +1,6 @@
-//! How much memory a server may hold, and how much it does.
+//! Determines the server's memory limit and samples its usage.
 //!
-//! In: `--memory-limit`, or else what the machine and this process's cgroups have. Out: the limit for the API server. Never: a look at
-//! `/proc` for each write.
+//! Samples are cached so that writes do not each read `/proc`.
 
 use std::{
     fs,
@@ -14,27 +13,29 @@ use piecework_apiserver::MemoryLimit;
 use piecework_runtime::linux::cgroup::{self, Layout};
 use tokio::time::Instant;
 
-/// Without `--memory-limit` a server may hold one in so many parts of what there is. The rest is for its reserve, and for Pods.
-pub const MEMORY_PARTS: usize = 2;
-/// How long a look at what the process holds is good.
-pub const MEMORY_LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// The default limit is the available memory divided by this. The rest is left for the server's
+/// reserve and for Pods.
+pub const DEFAULT_LIMIT_DIVISOR: usize = 2;
+/// How long a usage sample is cached.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a server at its memory limit returns freed pages to the kernel.
 pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// `given`: in bytes. None: nobody says how much there is.
-pub fn of(given: Option<usize>) -> Option<MemoryLimit> {
-    let bytes = given.or_else(|| Some(available(read)? / MEMORY_PARTS))?;
+/// Returns the `configured` limit in bytes, or the default. Returns `None` if the available memory
+/// is unknown.
+pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
+    let bytes = configured.or_else(|| Some(available_memory(read)? / DEFAULT_LIMIT_DIVISOR))?;
     let last: Mutex<Option<(Instant, usize)>> = Mutex::default();
-    let held = move || {
+    let used = move || {
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.take_if(|(at, _)| at.elapsed() >= MEMORY_LOOK_INTERVAL);
-        let held = last.get_or_insert_with(|| (Instant::now(), held(&read(Path::new("/proc/self/status"))))).1;
-        if held >= bytes {
+        last.take_if(|(sampled_at, _)| sampled_at.elapsed() >= SAMPLE_INTERVAL);
+        let used = last.get_or_insert_with(|| (Instant::now(), used_bytes(&read(Path::new("/proc/self/status"))))).1;
+        if used >= bytes {
             request_purge();
         }
-        held
+        used
     };
-    Some(MemoryLimit { bytes, held: Box::new(held) })
+    Some(MemoryLimit { bytes, usage: Box::new(used) })
 }
 
 /// Prompts mimalloc to return freed pages to the kernel, at most once per [`PURGE_INTERVAL`].
@@ -56,26 +57,28 @@ fn read(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-/// Not the program's code: the kernel can read that again.
-fn held(status: &str) -> usize {
-    ["RssAnon", "VmSwap"].into_iter().filter_map(|name| field(status, name)).sum()
+/// Returns anonymous and swapped memory. Code pages are excluded because the kernel can reclaim
+/// them.
+fn used_bytes(status: &str) -> usize {
+    ["RssAnon", "VmSwap"].into_iter().filter_map(|name| parse_kb_field(status, name)).sum()
 }
 
-/// The least of the machine's memory and of the limits of this process's cgroup and those above it.
-fn available(read: impl Fn(&Path) -> String) -> Option<usize> {
+/// Returns the minimum of the host's memory and the limits of this process's cgroup and its
+/// ancestors.
+fn available_memory(read: impl Fn(&Path) -> String) -> Option<usize> {
     let memberships = read(Path::new("/proc/self/cgroup"));
-    let layout = cgroup::layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(Layout::Absent);
-    let (own, file) = match layout {
-        Layout::V1 { .. } => (cgroup::memberships(&memberships).remove("memory").unwrap_or_default(), "memory.limit_in_bytes"),
-        _ => (cgroup::own_v2(&memberships).to_owned(), "memory.max"),
+    let layout = cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo"))).unwrap_or(Layout::Absent);
+    let (cgroup_path, file) = match layout {
+        Layout::V1 { .. } => (cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(), "memory.limit_in_bytes"),
+        _ => (cgroup::original_v2_path(&memberships).to_owned(), "memory.max"),
     };
-    let directories = Path::new(&own).ancestors().filter_map(|path| layout.directory("memory", path.to_str()?));
+    let directories = Path::new(&cgroup_path).ancestors().filter_map(|path| layout.directory("memory", path.to_str()?));
     let limits = directories.filter_map(|directory| read(&directory.join(file)).trim().parse().ok());
-    limits.chain(field(&read(Path::new("/proc/meminfo")), "MemTotal")).min()
+    limits.chain(parse_kb_field(&read(Path::new("/proc/meminfo")), "MemTotal")).min()
 }
 
-/// `NAME: N kB` in bytes.
-fn field(text: &str, name: &str) -> Option<usize> {
+/// Parses a `NAME: N kB` line into bytes.
+fn parse_kb_field(text: &str, name: &str) -> Option<usize> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.trim().strip_suffix(" kB")?.parse::<usize>().ok()?.checked_mul(1024)
 }
@@ -85,10 +88,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_limit_counts() {
+    fn uses_smallest_limit() {
         const V1: &str = "1 0 0:1 / /c rw - cgroup cgroup rw,memory";
         const V2: &str = "1 0 0:1 / /c rw - cgroup2 cgroup2 rw";
-        // (mounts, where the process is, files of cgroups, bytes)
+        // (mountinfo, cgroup membership, limit files, expected bytes)
         type Row<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], usize);
         let rows: [Row; 4] = [
             ("", "", &[], 8192),
@@ -97,10 +100,10 @@ mod tests {
             // A container that has only its own cgroup mounted.
             (V1, "4:memory:/docker/a", &[("/c/memory.limit_in_bytes", "700\n")], 700),
         ];
-        for (mounts, own, limits, bytes) in rows {
-            let files = [("/proc/meminfo", "MemTotal:  8 kB"), ("/proc/self/mountinfo", mounts), ("/proc/self/cgroup", own)];
-            let read = |path: &Path| files.iter().chain(limits).filter(|(known, _)| path == Path::new(known)).map(|file| file.1).collect();
-            assert_eq!(available(read), Some(bytes), "{own}");
+        for (mounts, cgroup_path, limits, bytes) in rows {
+            let files = [("/proc/meminfo", "MemTotal:  8 kB"), ("/proc/self/mountinfo", mounts), ("/proc/self/cgroup", cgroup_path)];
+            let read = |path: &Path| files.iter().chain(limits).filter(|(name, _)| path == Path::new(name)).map(|file| file.1).collect();
+            assert_eq!(available_memory(read), Some(bytes), "{cgroup_path}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! The whole house in this process: store, API server, controllers, scheduler and node agent, put together.
+//! Runs the store, API server, controllers, scheduler and node agent in one process.
 //!
-//! In: where state lives and which parts are wanted. Out: a running house with its address and an administrator's client.
-//! Never: a wire between parts other than the Kubernetes API. Every client here is a `kube::Client` over the router, with an identity of
-//! its own.
+//! Components communicate only through the Kubernetes API. Each has an in-process `kube::Client`
+//! with its own identity.
 
 pub mod config;
 mod memory_limit;
@@ -28,7 +27,7 @@ use piecework_client::{
     clock::{Clock, SystemClock},
     election::Elector,
 };
-use piecework_controllers::{HostVolumes, certificates::Authority};
+use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
 use piecework_node::{host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork, registration::Registration};
 use piecework_runtime::{ContainerState, ContainerStatus};
 use piecework_store::Store;
@@ -39,84 +38,92 @@ use tokio::{
     time::timeout,
 };
 
-use self::{config::Plan, signer::OwnAuthority, store::StorePlan};
+use self::{config::ControlPlaneConfig, signer::LocalSigner, store::StoreConfig};
 use crate::{
     client::kubeconfig::ADMINISTRATOR,
     data_dir,
     host::{node_address, process_identity},
     node::{
-        ended,
+        describe_exit,
         ownership::{self, Owner},
-        runtime::Containers,
+        runtime::NodeRuntime,
     },
 };
 
 /// The API server's names inside the cluster; clients in Pods check its certificate against one of them, or against the Service's address.
 const API_SERVICE_NAMES: [&str; 4] = ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local"];
 
-/// How long a server waits for its own Node before it serves without: a store that cannot be written must still be readable.
-const REGISTRATION_PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for the local Node to register before continuing. A store that rejects writes
+/// must still be readable.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A house that serves. Dropping it stops nothing: call `stop`.
+/// A running control plane. Dropping it does not stop it; call [`ControlPlane::stop`].
 pub struct ControlPlane {
     pub address: SocketAddr,
     pub kubeconfig: PathBuf,
     apiserver: ApiServer,
-    containers: Option<Containers>,
+    containers: Option<NodeRuntime>,
     node_data: PathBuf,
-    /// Of the data directory, while an agent works in it.
+    /// The data directory lock, held if a node agent runs.
     _lock: Option<std::fs::File>,
     host_shutdown: HostShutdown,
     stop_agent: watch::Sender<bool>,
     stop_api: watch::Sender<bool>,
     agent: Option<JoinHandle<Result<(), piecework_node::Error>>>,
     controllers: Option<JoinHandle<()>>,
-    /// Where several servers share a store: this one's candidate for running the controllers.
+    /// Leader election for the controllers, if the store is shared.
     elector: Option<Arc<Elector>>,
     api: JoinHandle<std::io::Result<()>>,
 }
 
 impl ControlPlane {
-    pub async fn start(mut plan: Plan) -> anyhow::Result<Self> {
+    /// Starts the configured components.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the data directory is in use or belongs to another node, if the address cannot be
+    /// bound, or if the store, certificates or container runtime cannot be opened.
+    pub async fn start(mut config: ControlPlaneConfig) -> anyhow::Result<Self> {
         let mut lock = None;
-        if plan.agent {
+        if config.agent {
             piecework_runtime::check_privileges()?;
-            lock = Some(ownership::lock(&plan.state).await?);
+            lock = Some(ownership::lock(&config.state).await?);
         }
-        let shared = matches!(plan.store, StorePlan::Etcd(_));
-        let store = plan.store.clone().within(memory_limit::of(plan.memory_limit).map(|limit| limit.bytes)).open(&plan.state).await?;
-        let listener = bind(plan.listen)?;
+        let shared = matches!(config.store, StoreConfig::Etcd(_));
+        let store = config.store.clone().with_memory_limit(memory_limit::resolve(config.memory_limit).map(|limit| limit.bytes)).open(&config.state).await?;
+        let listener = bind(config.listen)?;
         let address = listener.local_addr()?;
-        let directory = plan.state.join("pki");
+        let directory = config.state.join("pki");
         let pki = if shared { Pki::open_shared(&directory, &*store).await } else { Pki::open(&directory) };
         let pki = pki.context("certificates")?;
-        let apiserver = start_apiserver(&plan, store, address, &pki).await?;
-        if plan.agent {
-            claim_directory(&plan, &apiserver).await?;
+        let apiserver = start_apiserver(&config, store, address, &pki).await?;
+        if config.agent {
+            claim_directory(&config, &apiserver).await?;
         }
         if shared {
-            store::superseded::mark(&plan.state)?;
+            store::superseded::mark_stale(&config.state)?;
         }
         let service_range = cluster_ip::range().parse().map_err(anyhow::Error::msg)?;
         let cluster = ClusterNetwork { api: address, service_range };
-        let node_ip = plan.node_ip.unwrap_or_else(|| node_address(address.ip()));
-        if address.ip().is_unspecified() && plan.node_ip.is_none() && node_ip.is_loopback() {
+        let node_ip = config.node_ip.unwrap_or_else(|| node_address(address.ip()));
+        if address.ip().is_unspecified() && config.node_ip.is_none() && node_ip.is_loopback() {
             tracing::warn!(
-                "there is no default route, so the certificate names no address that other machines know: give one with --node-ip"
+                "no default route found, so the server certificate has no externally reachable address; set one with --node-ip"
             );
         }
         let mut names: Vec<String> = API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
-        names.extend([address.ip().to_string(), plan.node_name.clone(), cluster.api_service().to_string(), node_ip.to_string()]);
-        // What `piecework kubeconfig` tells other machines (`kubeconfig::for_others`).
+        names.extend([address.ip().to_string(), config.node_name.clone(), cluster.api_service().to_string(), node_ip.to_string()]);
+        // The address that `piecework kubeconfig` advertises (`kubeconfig::external_url`).
         names.push(node_address(address.ip()).to_string());
-        names.append(&mut plan.names);
+        names.append(&mut config.extra_sans);
         let tls = pki.server_config(&names)?;
-        let kubeconfig = plan.state.join("kubeconfig");
-        let mut access = KubeconfigFile::new(pki.clone(), kubeconfig.clone(), address.to_string(), ADMINISTRATOR);
+        let kubeconfig = config.state.join("kubeconfig");
+        let mut kubeconfig_file = KubeconfigFile::new(pki.clone(), kubeconfig.clone(), address.to_string(), ADMINISTRATOR);
         let time = system_clock();
-        match access.renew(time()) {
-            // On a full disk only a server that runs makes room. It tries again.
-            Err(error) if kubeconfig.exists() => tracing::warn!(%error, "{} stays as it was for now", kubeconfig.display()),
+        match kubeconfig_file.renew(time()) {
+            // Start anyway, because freeing space on a full disk needs a running server. Renewal is
+            // retried later.
+            Err(error) if kubeconfig.exists() => tracing::warn!(%error, "failed to update {}; will retry", kubeconfig.display()),
             renewed => drop(renewed?),
         }
 
@@ -128,31 +135,31 @@ impl ControlPlane {
                 tokio::select! {
                     biased;
                     served = apiserver.serve(listener, tls, api_stopped) => served,
-                    never = access.keep(&time) => match never {},
+                    never = kubeconfig_file.run_renewal(&time) => match never {},
                 }
             })
         };
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        let (controllers, elector) = match plan.controllers.take() {
+        let (controllers, elector) = match config.controllers.take() {
             Some(options) => {
-                let authority: Arc<dyn Authority> = Arc::new(OwnAuthority {
+                let authority: Arc<dyn CertificateSigner> = Arc::new(LocalSigner {
                     pki: pki.clone(),
-                    reserved: reserved(&names, (!plan.agent).then_some(&plan.node_name), address.ip()),
+                    reserved: reserved_names(&names, (!config.agent).then_some(&config.node_name), address.ip()),
                 });
-                let volumes = plan.agent.then(|| HostVolumes { directory: plan.state.join("volumes"), node: plan.node_name.clone() });
-                let options = piecework_controllers::Options { volumes, authority: Some(authority), ..options };
+                let volumes = config.agent.then(|| HostVolumes { directory: config.state.join("volumes"), node: config.node_name.clone() });
+                let options = piecework_controllers::Options { volumes, signer: Some(authority), ..options };
                 let (task, elector) = start_controllers(&apiserver, options, &clock, shared);
                 (Some(task), elector)
             }
             None => (None, None),
         };
-        let mut house = Self {
+        let mut control_plane = Self {
             address,
             kubeconfig,
             apiserver,
             containers: None,
             _lock: lock,
-            node_data: plan.state.join("node"),
+            node_data: config.state.join("node"),
             host_shutdown: HostShutdown::default(),
             stop_agent,
             stop_api,
@@ -161,16 +168,16 @@ impl ControlPlane {
             elector,
             api,
         };
-        if plan.agent {
-            house.start_agent(plan, cluster, &pki, node_ip, clock, agent_stopped).await?;
+        if config.agent {
+            control_plane.start_agent(config, cluster, &pki, node_ip, clock, agent_stopped).await?;
         }
-        Ok(house)
+        Ok(control_plane)
     }
 
-    /// Returns when the Node says where this agent is, or could not be written for some time.
+    /// Starts the node agent and waits until it has registered or `REGISTRATION_TIMEOUT` expires.
     async fn start_agent(
         &mut self,
-        plan: Plan,
+        config: ControlPlaneConfig,
         cluster: ClusterNetwork,
         pki: &Pki,
         address: IpAddr,
@@ -178,65 +185,67 @@ impl ControlPlane {
         stopped: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
         let containers =
-            Containers::open(&plan.runtime, &plan.state, &plan.images, plan.registries, plan.host_image, plan.cni, plan.rlimits).await?;
-        // As every node agent, with the rights of its own node and no more.
-        let identity = Identity::new(format!("system:node:{}", plan.node_name), &["system:nodes"]);
+            NodeRuntime::open(&config.runtime, &config.state, &config.images, config.registries, config.host_image, config.cni, config.rlimits).await?;
+        // Like a remote agent, it has only the permissions of its own node.
+        let identity = Identity::new(format!("system:node:{}", config.node_name), &["system:nodes"]);
         let client = kube::Client::new(self.apiserver.service(identity), "default");
-        let tls = pki.agent_config(&[address.to_string(), plan.node_name.clone()])?;
-        let (registered, known) = oneshot::channel();
+        let tls = pki.agent_config(&[address.to_string(), config.node_name.clone()])?;
+        let (registered, registration_done) = oneshot::channel();
         let options = piecework_node::Options {
-            node_name: plan.node_name,
+            node_name: config.node_name,
             data_dir: self.node_data.clone(),
             cluster: Some(cluster),
             tls,
             registration: Registration {
-                identity: data_dir::identity(&plan.state)?,
+                identity: data_dir::identity(&config.state)?,
                 address,
-                port: plan.agent_port,
+                port: config.agent_port,
                 ..Registration::default()
             },
             registered: Some(registered),
             max_pods: DEFAULT_MAX_PODS,
-            housekeeping: Some(plan.housekeeping),
+            housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
         };
         let (runtime, images) = (containers.runtime.clone(), containers.images.clone());
         self.agent = Some(tokio::spawn(piecework_node::run(options, client, runtime, images, clock, stopped)));
         self.containers = Some(containers);
-        // Until then the Node names the port of this server's earlier life, and logs would be asked for there.
-        if timeout(REGISTRATION_PATIENCE, known).await.is_err() {
-            tracing::warn!("the Node of this machine could not be written yet; the server goes on");
+        // Until then, the Node has the previous process's port, and log requests would be sent
+        // there.
+        if timeout(REGISTRATION_TIMEOUT, registration_done).await.is_err() {
+            tracing::warn!("the local Node has not registered yet; continuing startup");
         }
         Ok(())
     }
 
-    /// A client with every right, over the router in this process.
-    pub fn admin(&self) -> kube::Client {
+    /// Returns an in-process client with administrator permissions.
+    pub fn admin_client(&self) -> kube::Client {
         client(&self.apiserver, "kubernetes-admin")
     }
 
-    /// The same for a part of this program: its reports are taken also when the store is full.
-    pub fn component(&self, name: &str) -> kube::Client {
-        component(&self.apiserver, name)
+    /// Returns an in-process client for a system component, whose status updates are accepted even
+    /// when the store is full.
+    pub fn component_client(&self, name: &str) -> kube::Client {
+        component_client(&self.apiserver, name)
     }
 
-    /// Resolves only when a part has ended by itself, with the reason: a house without one of its parts must not go on in silence.
-    pub async fn broken(&mut self) -> anyhow::Error {
+    /// Resolves with an error when a component exits unexpectedly.
+    pub async fn wait_for_failure(&mut self) -> anyhow::Error {
         let agent = async {
             if let Some(task) = self.agent.as_mut() {
-                let end = task.await;
+                let result = task.await;
                 self.agent = None;
-                match end {
-                    // The other nodes still need their server.
-                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => tracing::error!("no Pods run here any more: {error}"),
-                    end => return ended(end),
+                match result {
+                    // Keep serving the other nodes.
+                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => tracing::error!("this node has stopped running Pods: {error}"),
+                    result => return describe_exit(result),
                 }
             }
             std::future::pending().await
         };
         let controllers = async {
             match self.controllers.as_mut() {
-                Some(task) => format!("the controllers ended: {:?}", task.await),
+                Some(task) => format!("the controllers exited: {:?}", task.await),
                 None => std::future::pending().await,
             }
         };
@@ -244,7 +253,7 @@ impl ControlPlane {
             biased;
             reason = agent => reason,
             reason = controllers => reason,
-            result = &mut self.api => format!("the API server ended: {result:?}"),
+            result = &mut self.api => format!("the API server exited: {result:?}"),
         };
         anyhow::anyhow!(reason)
     }
@@ -259,10 +268,14 @@ impl ControlPlane {
         self.host_shutdown.begin(grace);
     }
 
-    /// Stops serving. Containers go on running, and the next start finds them again; with `drain` they are ended and everything of
-    /// theirs is removed. Answers with how many run on.
+    /// Stops all components and returns the number of containers still running, which the next
+    /// start adopts. With `drain`, containers and their volumes are removed instead.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the node agent or API server exits with an error, or if container cleanup fails.
     pub async fn stop(mut self, drain: bool) -> anyhow::Result<usize> {
-        let mut left = 0;
+        let mut still_running = 0;
         if let Some(controllers) = self.controllers.take() {
             controllers.abort();
             let _ = controllers.await;
@@ -270,7 +283,7 @@ impl ControlPlane {
         if let Some(elector) = self.elector.take()
             && let Err(error) = elector.release().await
         {
-            tracing::warn!(%error, "the lease of the controllers was not given back; another server waits until it has grown old");
+            tracing::warn!(%error, "failed to release the leader lease; failover is delayed until it expires");
         }
         let _ = self.stop_agent.send(true);
         if let Some(agent) = self.agent.take() {
@@ -285,11 +298,11 @@ impl ControlPlane {
             } else {
                 let sandboxes = containers.runtime.list().await.unwrap_or_default();
                 let running = |container: &&ContainerStatus| matches!(container.state, ContainerState::Running { .. });
-                left = sandboxes.iter().flat_map(|sandbox| sandbox.containers.values()).filter(running).count();
+                still_running = sandboxes.iter().flat_map(|sandbox| sandbox.containers.values()).filter(running).count();
             }
         }
         let _ = self.stop_api.send(true);
-        // Neither needs the other, and each waits for the kernel most of the time.
+        // These are independent and mostly wait for the kernel, so run them concurrently.
         let close = async {
             match containers {
                 Some(containers) => containers.close().await,
@@ -299,54 +312,57 @@ impl ControlPlane {
         let (closed, served) = tokio::join!(close, self.api);
         closed?;
         served.context("API server")??;
-        Ok(left)
+        Ok(still_running)
     }
 }
 
-/// Names of the server that no node's certificate may have: all but those that a node on its machine shares. `node_name`: None
-/// where that node is part of this process, and so asks for no certificate.
-fn reserved(names: &[String], node_name: Option<&str>, listens: IpAddr) -> Vec<String> {
-    // Where the server has only the loopback, all nodes are on this machine: that and its name are theirs, unless it was named once more.
-    let node_name = node_name.filter(|own| listens.is_loopback() && names.iter().filter(|name| name == own).count() == 1);
+/// Returns the server's names that node certificates must not contain: all except those shared with
+/// a node on the same host. `node_name` is `None` for an in-process node, which requests no
+/// certificate.
+fn reserved_names(names: &[String], node_name: Option<&str>, listen_ip: IpAddr) -> Vec<String> {
+    // If the server listens only on loopback, all nodes are local and may use the hostname, unless
+    // it was also added as an explicit SAN.
+    let node_name = node_name.filter(|node| listen_ip.is_loopback() && names.iter().filter(|name| name == node).count() == 1);
     let shared = |name: &str| name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback()) || Some(name) == node_name;
-    let loopback = (!listens.is_loopback()).then(|| "127.0.0.1".to_owned());
+    let loopback = (!listen_ip.is_loopback()).then(|| "127.0.0.1".to_owned());
     names.iter().filter(|name| !shared(name)).cloned().chain(["localhost".to_owned()]).chain(loopback).collect()
 }
 
-/// Before anybody is served, and before a controller works.
-async fn claim_directory(plan: &Plan, apiserver: &ApiServer) -> anyhow::Result<()> {
-    // Backups and copies of a store have the same one.
+/// Claims the data directory for this node and cluster. Must run before serving and before the
+/// controllers start.
+async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> anyhow::Result<()> {
+    // The UID of `kube-system` identifies the cluster, and survives backups and copies.
     let namespaces = piecework_client::Api::<Namespace>::all(client(apiserver, "system:piecework:server"));
     let cluster = namespaces.get("kube-system").await.context("read the namespace kube-system")?.metadata.uid.unwrap_or_default();
-    ownership::claim(&plan.state, &Owner { node: &plan.node_name, cluster: &cluster, runtime: &plan.runtime })
+    ownership::claim(&config.state, &Owner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime })
 }
 
-async fn start_apiserver(plan: &Plan, store: Arc<dyn Store>, address: SocketAddr, pki: &Pki) -> anyhow::Result<ApiServer> {
+async fn start_apiserver(config: &ControlPlaneConfig, store: Arc<dyn Store>, address: SocketAddr, pki: &Pki) -> anyhow::Result<ApiServer> {
     let kubelet_client = pki.client_config("system:piecework:apiserver", &["system:masters"])?;
     let options = piecework_apiserver::Options { store, advertise: address.to_string(), kubelet_client, token_key: pki.token_key()? };
     let apiserver = ApiServer::new(options).await?;
-    apiserver.limit_store(plan.store_limit);
-    if let Some(limit) = memory_limit::of(plan.memory_limit) {
+    apiserver.limit_store(config.store_limit);
+    if let Some(limit) = memory_limit::resolve(config.memory_limit) {
         apiserver.limit_memory(limit);
     }
     if let Ok((files, _)) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE) {
         apiserver.limit_open_files(usize::try_from(files).unwrap_or(usize::MAX));
     }
-    if let Some(path) = &plan.audit_log {
-        apiserver.audit(AuditLog::open(path)?);
+    if let Some(path) = &config.audit_log {
+        apiserver.set_audit_log(AuditLog::open(path)?);
     }
-    if let Some(path) = &plan.tokens {
+    if let Some(path) = &config.token_file {
         apiserver.accept_tokens(StaticTokens::read(path)?);
     }
-    if let Some(tolerations) = plan.tolerations {
+    if let Some(tolerations) = config.tolerations {
         apiserver.tolerate_lost_nodes(tolerations);
     }
     apiserver.publish_root_ca(&pki.ca_pem).await?;
     Ok(apiserver)
 }
 
-/// `shared`: other servers may use the same store, and one of all runs the controllers. Alone on its store, a server has nobody to contend
-/// with: the directory's lock sees to that.
+/// Starts the controllers, with leader election if the store is `shared`. Otherwise the directory
+/// lock already guarantees a single server.
 fn start_controllers(
     apiserver: &ApiServer,
     options: piecework_controllers::Options,
@@ -354,19 +370,19 @@ fn start_controllers(
     shared: bool,
 ) -> (JoinHandle<()>, Option<Arc<Elector>>) {
     let metrics = options.metrics.clone();
-    apiserver.show_metrics(move || metrics.text());
-    let client = component(apiserver, "controllers");
+    apiserver.set_extra_metrics(move || metrics.text());
+    let client = component_client(apiserver, "controllers");
     let clock = clock.clone();
     if !shared {
         return (tokio::spawn(piecework_controllers::run(client, clock, options)), None);
     }
     let candidate = piecework_controllers::candidate(&client, &options.scope, clock.clone(), process_identity());
     let elector = Arc::new(candidate.with_timing(piecework_controllers::SERVER_TIMING));
-    let own = elector.clone();
-    (tokio::spawn(async move { piecework_controllers::run_elected(&own, client, clock, options).await }), Some(elector))
+    let task_elector = elector.clone();
+    (tokio::spawn(async move { piecework_controllers::run_elected(&task_elector, client, clock, options).await }), Some(elector))
 }
 
-fn component(apiserver: &ApiServer, name: &str) -> kube::Client {
+fn component_client(apiserver: &ApiServer, name: &str) -> kube::Client {
     client(apiserver, &format!("system:piecework:{name}"))
 }
 
@@ -390,10 +406,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_other_machine_gets_the_name_of_the_servers() {
-        for (listens, times_named, is_reserved) in [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)] {
-            let reserved = reserved(&vec!["host".to_owned(); times_named], Some("host"), listens.into());
-            assert_eq!(reserved.iter().any(|name| name == "host"), is_reserved, "{listens:?} {times_named}");
+    fn reserves_hostname_unless_loopback_only() {
+        for (listen_ip, times_named, is_reserved) in [([127, 0, 0, 1], 1, false), ([127, 0, 0, 1], 2, true), ([0, 0, 0, 0], 1, true)] {
+            let reserved = reserved_names(&vec!["host".to_owned(); times_named], Some("host"), listen_ip.into());
+            assert_eq!(reserved.iter().any(|name| name == "host"), is_reserved, "{listen_ip:?} {times_named}");
         }
     }
 }

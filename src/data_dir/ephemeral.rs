@@ -1,7 +1,7 @@
-//! The directory of an ephemeral server: made, locked while its process lives, collected by a later run when its process was killed.
+//! Working directories of temporary servers.
 //!
-//! In: the data directory that holds it. Out: a private directory, or what an abandoned one left (containers, network, files) removed.
-//! Never: touches a directory whose lock is held, or that is not one of ours by name.
+//! Each directory is locked while its process runs. If the process is killed, a later run finds the
+//! unlocked directory and removes its containers, network and files.
 
 use std::{
     fs::{self, File},
@@ -12,58 +12,70 @@ use anyhow::Context;
 use piecework_runtime::linux::{LinuxOptions, LinuxRuntime};
 use tempfile::TempDir;
 
-/// What the names of ephemeral directories begin with.
+/// The name prefix of ephemeral directories.
 const PREFIX: &str = "run-";
-/// The file whose lock says that the directory is in use; it dies with the process.
-const LOCK: &str = "alive";
+/// Locked while the directory is in use. The kernel releases the lock when the process exits.
+const LOCK_FILE: &str = "alive";
 
-pub struct Ephemeral {
+/// The locked working directory of a temporary server.
+pub struct EphemeralDir {
     directory: TempDir,
     _lock: File,
 }
 
-impl Ephemeral {
-    /// It goes only by `remove`: after an error the next run needs what is in it, to end what may still run.
+impl EphemeralDir {
+    /// Creates a directory in `base`. It is not removed on drop, because after an error the next
+    /// run needs its contents to stop leftover containers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory or its lock cannot be created.
     pub fn new(base: &Path) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new()
             .prefix(PREFIX)
             .disable_cleanup(true)
             .tempdir_in(base)
-            .with_context(|| format!("work in {}", base.display()))?;
-        // Locked before it has its name: whoever finds it finds it locked.
-        let draft = directory.path().join("starting");
-        let lock = File::create(&draft).context("make the lock of the ephemeral server")?;
+            .with_context(|| format!("create a working directory in {}", base.display()))?;
+        // Lock before renaming, so that other runs never see the file unlocked.
+        let temp_path = directory.path().join("starting");
+        let lock = File::create(&temp_path).context("create the ephemeral server's lock file")?;
         lock.lock().context("lock the ephemeral server's directory")?;
-        fs::rename(&draft, directory.path().join(LOCK)).context("name the lock of the ephemeral server")?;
+        fs::rename(&temp_path, directory.path().join(LOCK_FILE)).context("rename the ephemeral server's lock file")?;
         Ok(Self { directory, _lock: lock })
     }
 
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         self.directory.path()
     }
 
+    /// Removes the directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be removed.
     pub fn remove(self) -> anyhow::Result<()> {
         remove_files(self.path()).context("remove the ephemeral server's directory")
     }
 }
 
-/// Ends and removes what killed runs left. Best effort: what cannot be removed is logged and left for the next run.
+/// Cleans up after killed runs. Failures are logged and left for the next run.
 pub async fn collect_abandoned(base: &Path) {
-    for (directory, _lock) in abandoned(base) {
+    for (directory, _lock) in find_abandoned(base) {
         if let Err(error) = remove(&directory).await {
-            tracing::warn!("an abandoned run is left in {}: {error:#}", directory.display());
+            tracing::warn!("failed to clean up the abandoned run in {}: {error:#}", directory.display());
         }
     }
 }
 
-/// Each with its lock, so that no other run collects it too.
-fn abandoned(base: &Path) -> Vec<(PathBuf, File)> {
+/// Returns the abandoned directories, locked so that no other run cleans them up concurrently.
+fn find_abandoned(base: &Path) -> Vec<(PathBuf, File)> {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     entries
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .filter_map(|entry| {
-            // Without the file a run has only just begun.
-            let lock = File::open(entry.path().join(LOCK)).ok()?;
+            // A directory without a lock file belongs to a run that is still starting.
+            let lock = File::open(entry.path().join(LOCK_FILE)).ok()?;
             lock.try_lock().ok()?;
             Some((entry.path(), lock))
         })
@@ -88,9 +100,9 @@ async fn remove(directory: &Path) -> anyhow::Result<()> {
     Ok(remove_files(directory)?)
 }
 
-/// The lock last: without it nobody would collect the rest.
+/// Removes the lock file last, so that an interrupted removal is retried by a later run.
 fn remove_files(directory: &Path) -> std::io::Result<()> {
-    for entry in fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?.iter().filter(|entry| entry.file_name() != LOCK) {
+    for entry in fs::read_dir(directory)?.collect::<std::io::Result<Vec<_>>>()?.iter().filter(|entry| entry.file_name() != LOCK_FILE) {
         piecework_fs::remove_tree(&entry.path())?;
     }
     piecework_fs::remove_tree(directory)
@@ -103,17 +115,17 @@ mod tests {
     #[tokio::test]
     async fn only_abandoned_directories_are_collected() {
         let base = tempfile::tempdir().unwrap();
-        let alive = Ephemeral::new(base.path()).unwrap();
+        let alive = EphemeralDir::new(base.path()).unwrap();
         let abandoned = base.path().join("run-killed");
-        let beginning = base.path().join("run-beginning");
+        let starting = base.path().join("run-beginning");
         let other = base.path().join("images");
-        for directory in [&abandoned, &beginning, &other] {
+        for directory in [&abandoned, &starting, &other] {
             fs::create_dir(directory).unwrap();
         }
-        fs::write(abandoned.join(LOCK), "").unwrap();
+        fs::write(abandoned.join(LOCK_FILE), "").unwrap();
         collect_abandoned(base.path()).await;
-        assert!(!abandoned.exists() && alive.path().exists() && beginning.exists() && other.exists());
-        // A run that failed leaves its directory to the next one.
+        assert!(!abandoned.exists() && alive.path().exists() && starting.exists() && other.exists());
+        // The next run cleans up after a failed one.
         let failed = alive.path().to_owned();
         drop(alive);
         assert!(failed.exists());

@@ -1,7 +1,6 @@
-//! Where a server keeps its state, and the one-line errors when it cannot.
+//! Locates, creates and validates the data directory.
 //!
-//! In: the `--data-dir` option and the environment. Out: an existing directory of mode 0700. Never: opens what is inside;
-//! takes `/tmp` from everybody else.
+//! The directory gets mode 0700, so shared locations such as `/tmp` are rejected.
 
 pub mod ephemeral;
 
@@ -13,11 +12,16 @@ use std::{
 
 use anyhow::{Context, bail};
 
-/// Directories that all users and services of a machine need.
-const SHARED: [&str; 14] =
+/// System directories that must stay accessible to other users.
+const SHARED_DIRS: [&str; 14] =
     ["/", "/dev/shm", "/etc", "/home", "/opt", "/run", "/srv", "/tmp", "/usr", "/usr/local", "/var", "/var/cache", "/var/lib", "/var/tmp"];
 
-/// `/var/lib/piecework` as root, else `$XDG_DATA_HOME/piecework` (or `~/.local/share/piecework`).
+/// Returns `/var/lib/piecework` for root, and otherwise `$XDG_DATA_HOME/piecework` or
+/// `~/.local/share/piecework`.
+///
+/// # Errors
+///
+/// Fails for a non-root user if neither `XDG_DATA_HOME` nor `HOME` is set.
 pub fn default_path() -> anyhow::Result<PathBuf> {
     if is_root() {
         return Ok(PathBuf::from("/var/lib/piecework"));
@@ -26,40 +30,45 @@ pub fn default_path() -> anyhow::Result<PathBuf> {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/share"));
     match data_home.or(home) {
         Some(base) => Ok(base.join("piecework")),
-        None => bail!("neither XDG_DATA_HOME nor HOME is set: name a directory with --data-dir"),
+        None => bail!("neither XDG_DATA_HOME nor HOME is set; specify a directory with --data-dir"),
     }
 }
 
+/// Returns whether the effective user is root.
 pub fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-/// Makes the directory (0700) if it is missing and checks that it can be written. An existing one is narrowed to 0700, unless it is
-/// plainly somebody else's.
+/// Creates the directory if needed, restricts it to mode 0700 and returns its canonical path.
+///
+/// # Errors
+///
+/// Fails if the directory is a shared system location, belongs to another user or is not writable.
 pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let path = match path {
         Some(path) => path,
         None => default_path()?,
     };
-    let advice = || format!("cannot use data directory {}: name a writable one with --data-dir", path.display());
-    if let Some(why) = objection(&path) {
-        bail!("cannot use data directory {}: {why}", path.display());
+    let hint = || format!("cannot use data directory {}: specify a writable one with --data-dir", path.display());
+    if let Some(reason) = rejection_reason(&path) {
+        bail!("cannot use data directory {}: {reason}", path.display());
     }
-    piecework_fs::private::make_directory(&path).with_context(advice)?;
-    let path = path.canonicalize().with_context(advice)?;
-    check_writable(&path).with_context(advice)?;
+    piecework_fs::private::make_directory(&path).with_context(hint)?;
+    let path = path.canonicalize().with_context(hint)?;
+    check_writable(&path).with_context(hint)?;
     Ok(path)
 }
 
-/// Why a directory that exists is not to be taken.
-fn objection(path: &Path) -> Option<String> {
+/// Returns why an existing directory must not be used, if there is a reason.
+fn rejection_reason(path: &Path) -> Option<String> {
     let path = path.canonicalize().ok()?;
-    if SHARED.iter().any(|shared| path == Path::new(shared)) {
-        return Some("others use it, and would be locked out: name a new directory in it with --data-dir".to_owned());
+    if SHARED_DIRS.iter().any(|shared| path == Path::new(shared)) {
+        return Some("it is shared with other users, who would lose access; pass a new subdirectory with --data-dir".to_owned());
     }
-    // Files of root would lock its user out, and root does not see the user's containers.
-    let owner = ["instance", "images/content.lock"].iter().find_map(|own| fs::metadata(path.join(own)).ok())?.uid();
-    (owner != nix::unistd::geteuid().as_raw()).then(|| format!("it is that of user {owner}: be that user, or name another --data-dir"))
+    // Files created by root would lock out the owner, and root cannot see the owner's rootless
+    // containers.
+    let owner = ["instance", "images/content.lock"].iter().find_map(|file| fs::metadata(path.join(file)).ok())?.uid();
+    (owner != nix::unistd::geteuid().as_raw()).then(|| format!("it belongs to user {owner}; run as that user or pass a different --data-dir"))
 }
 
 fn check_writable(path: &Path) -> std::io::Result<()> {
@@ -68,11 +77,15 @@ fn check_writable(path: &Path) -> std::io::Result<()> {
     fs::remove_file(&probe)
 }
 
-/// Who uses this directory, in all its lives: no other directory has the same text.
-pub fn identity(state: &Path) -> anyhow::Result<String> {
-    let path = state.join("instance");
+/// Returns the directory's unique, persistent ID, generating it on first use.
+///
+/// # Errors
+///
+/// Fails if the ID file cannot be read or written.
+pub fn identity(state_dir: &Path) -> anyhow::Result<String> {
+    let path = state_dir.join("instance");
     match piecework_fs::private::read(&path).with_context(|| format!("read {}", path.display()))? {
-        Some(known) if !known.is_empty() => Ok(known),
+        Some(existing) if !existing.is_empty() => Ok(existing),
         _ => {
             let new = crate::host::process_identity();
             piecework_fs::private::write(&path, &new).with_context(|| format!("write {}", path.display()))?;
@@ -81,9 +94,9 @@ pub fn identity(state: &Path) -> anyhow::Result<String> {
     }
 }
 
-/// Where the image of this machine's root filesystem is mounted.
-pub fn host_image(state: &Path) -> PathBuf {
-    state.join("host-image")
+/// Returns the mount point of the host image.
+pub fn host_image(state_dir: &Path) -> PathBuf {
+    state_dir.join("host-image")
 }
 
 #[cfg(test)]
@@ -93,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_directory_is_private_and_an_old_one_is_narrowed() {
+    fn restricts_directory_to_owner() {
         let parent = tempfile::tempdir().unwrap();
         let fresh = prepare(Some(parent.path().join("a/b"))).unwrap();
         assert_eq!(fs::metadata(&fresh).unwrap().permissions().mode() & 0o777, 0o700);
@@ -103,21 +116,21 @@ mod tests {
     }
 
     #[test]
-    fn directories_of_others_are_refused() {
+    fn rejects_shared_and_foreign_directories() {
         for path in ["/", "/tmp/", "/var/lib/.."] {
-            assert!(objection(Path::new(path)).is_some_and(|why| why.contains("others use it")), "{path}");
+            assert!(rejection_reason(Path::new(path)).is_some_and(|reason| reason.contains("shared with other users")), "{path}");
         }
         let directory = tempfile::tempdir().unwrap();
         identity(directory.path()).unwrap();
-        assert_eq!(objection(directory.path()), None);
+        assert_eq!(rejection_reason(directory.path()), None);
         if is_root() {
             std::os::unix::fs::chown(directory.path().join("instance"), Some(1234), None).unwrap();
-            assert!(objection(directory.path()).is_some_and(|why| why.contains("user 1234")));
+            assert!(rejection_reason(directory.path()).is_some_and(|reason| reason.contains("user 1234")));
         }
     }
 
     #[test]
-    fn a_file_in_the_way_is_one_line_that_says_what_to_do() {
+    fn unusable_path_gives_one_line_hint() {
         let parent = tempfile::tempdir().unwrap();
         let file = parent.path().join("file");
         fs::write(&file, "x").unwrap();

@@ -5,11 +5,11 @@ pub mod runtime;
 
 use tokio::task::JoinError;
 
-/// Why a node agent is not there any more, in a line.
-pub fn ended(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> String {
+/// Describes why the node agent exited.
+pub fn describe_exit(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> String {
     match agent {
-        Ok(Ok(())) => "the node agent ended".into(),
-        Ok(Err(why)) => format!("the node agent ended: {why}"),
-        Err(error) => format!("the node agent ended: {error}"),
+        Ok(Ok(())) => "the node agent exited".into(),
+        Ok(Err(error)) => format!("the node agent exited: {error}"),
+        Err(error) => format!("the node agent exited: {error}"),
     }
 }

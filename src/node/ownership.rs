@@ -1,7 +1,7 @@
-//! Whose Pods those in a data directory are. An agent removes every Pod there that its API server does not name.
+//! Records which node, cluster and runtime own the Pods in a data directory.
 //!
-//! In: the data directory, a node's name, cluster and runtime. Out: a lock; the name that the node had. Never: two agents in one
-//! directory; an agent of another node, cluster or runtime while Pods are there.
+//! An agent removes every local Pod that its API server does not know. The directory is therefore
+//! locked to one agent, and its owner can change only while it has no Pods.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -14,74 +14,86 @@ use anyhow::{Context, bail};
 
 use crate::cli::node::RuntimeChoice;
 
-/// Its lock says that an agent works in the directory.
-const LOCK: &str = "agent.lock";
-/// The parts of an `Owner`, a line each.
-const OWNER: &str = "node-owner";
-/// How often a lock is tried again before it counts as another agent's: a child of one that was just killed may have it for a moment.
+/// Locked while an agent uses the directory.
+const LOCK_FILE: &str = "agent.lock";
+/// Contains the fields of an `Owner`, one per line.
+const OWNER_FILE: &str = "node-owner";
+/// Retries before a held lock is attributed to another agent. A child of a killed agent may hold it
+/// briefly.
 const AGENT_LOCK_RETRIES: u32 = 40;
-/// Time between two such tries.
+/// The delay between attempts.
 const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// The name that the node had, while Pods, volumes or its certificates depend on it. Host names change.
-pub fn kept_name(state: &Path) -> anyhow::Result<Option<String>> {
-    let is_needed = has_pods(state) || ["volumes", "node-identity"].iter().any(|name| has_entries(&state.join(name)));
-    Ok(recorded(state)?.lines().next().filter(|_| is_needed).map(str::to_owned))
+/// Returns the previous node name if Pods, volumes or certificates depend on it, because the
+/// hostname may have changed.
+///
+/// # Errors
+///
+/// Fails if the owner file cannot be read.
+pub fn saved_node_name(state_dir: &Path) -> anyhow::Result<Option<String>> {
+    let is_needed = has_pods(state_dir) || ["volumes", "node-identity"].iter().any(|name| has_entries(&state_dir.join(name)));
+    Ok(read_owner_file(state_dir)?.lines().next().filter(|_| is_needed).map(str::to_owned))
 }
 
-/// Whose Pods those in a directory are.
+/// The owner of the Pods in a data directory.
 pub struct Owner<'a> {
     pub node: &'a str,
-    /// Of a server, whose store may be another one; an agent knows its cluster by the authority.
+    /// Identifies a server's store. Empty for a standalone agent, whose CA identifies the cluster.
     pub cluster: &'a str,
     pub runtime: &'a RuntimeChoice,
 }
 
 impl Owner<'_> {
-    fn runtime(&self, state: &Path) -> String {
+    fn runtime(&self, state_dir: &Path) -> String {
         match self.runtime {
-            // It notices by itself when it was moved.
-            RuntimeChoice::Own => "embedded".to_owned(),
-            RuntimeChoice::Cri(_) => format!("cri, in {:?}", state.as_os_str()),
+            // The embedded runtime detects a moved directory itself.
+            RuntimeChoice::Embedded => "embedded".to_owned(),
+            RuntimeChoice::Cri(_) => format!("cri, in {:?}", state_dir.as_os_str()),
         }
     }
 }
 
-/// Whether the directory may be this owner's. Call it with the lock.
+/// Checks that `owner` may use the directory. The caller must hold the lock.
 ///
 /// # Errors
-/// One line that says whose the directory is, and what to do.
-pub fn check(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
-    let whose = match recorded(state)?.lines().collect::<Vec<_>>()[..] {
+///
+/// Fails if the directory has Pods of a different owner, or if the owner file cannot be read.
+pub fn check(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+    let conflict = match read_owner_file(state_dir)?.lines().collect::<Vec<_>>()[..] {
         [node, ..] if node != owner.node => Some(format!("the node {node}: start with --node-name {node}")),
-        [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start as before (--store, --etcd-prefix)".to_owned()),
-        [_, _, other] if other != owner.runtime(state) => {
-            Some(format!("another runtime ({other}): start as before (--runtime) and delete them"))
+        [_, cluster, _] if cluster != owner.cluster => Some("another cluster: start with the previous --store and --etcd-prefix".to_owned()),
+        [_, _, other] if other != owner.runtime(state_dir) => {
+            Some(format!("another runtime ({other}): start with the previous --runtime and delete them"))
         }
         _ => None,
     };
-    if let Some(whose) = whose.filter(|_| has_pods(state)) {
-        bail!("{} holds Pods of {whose}, or remove {} to give them up", state.display(), state.join(OWNER).display());
+    if let Some(conflict) = conflict.filter(|_| has_pods(state_dir)) {
+        bail!("{} contains Pods of {conflict}, or remove {} to abandon them", state_dir.display(), state_dir.join(OWNER_FILE).display());
     }
     Ok(())
 }
 
-/// Notes the owner, after the same `check`.
-pub fn claim(state: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
-    check(state, owner)?;
-    let (path, text) = (state.join(OWNER), format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state)));
-    // Not synced, as every `piecework run` comes here: without it the next start only checks less.
-    if recorded(state)? != text
+/// Records `owner` as the owner of the directory.
+///
+/// # Errors
+///
+/// Fails if [`check`] does.
+pub fn claim(state_dir: &Path, owner: &Owner<'_>) -> anyhow::Result<()> {
+    check(state_dir, owner)?;
+    let (path, text) = (state_dir.join(OWNER_FILE), format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.runtime(state_dir)));
+    // Skip the sync to keep `piecework run` fast. Losing the file only skips this check at the next
+    // start.
+    if read_owner_file(state_dir)? != text
         && let Err(error) = fs::write(&path, text)
     {
-        tracing::warn!(%error, "{} was not written", path.display());
+        tracing::warn!(%error, "failed to write {}", path.display());
     }
     Ok(())
 }
 
-/// Empty also where a loss of power has left half of it, or zeros.
-fn recorded(state: &Path) -> anyhow::Result<String> {
-    let path = state.join(OWNER);
+/// Reads the owner file. Returns an empty string if it is missing or was corrupted by a power loss.
+fn read_owner_file(state_dir: &Path) -> anyhow::Result<String> {
+    let path = state_dir.join(OWNER_FILE);
     match fs::read_to_string(&path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => Ok(String::new()),
         Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
@@ -89,12 +101,13 @@ fn recorded(state: &Path) -> anyhow::Result<String> {
     }
 }
 
-/// Makes the directory this process's for as long as the file is open.
+/// Locks the directory until the returned file is closed.
 ///
 /// # Errors
-/// One line, when it is another's.
-pub async fn lock(state: &Path) -> anyhow::Result<File> {
-    let path = state.join(LOCK);
+///
+/// Fails if another process holds the lock, or if the lock file cannot be opened.
+pub async fn lock(state_dir: &Path) -> anyhow::Result<File> {
+    let path = state_dir.join(LOCK_FILE);
     let file = File::options().append(true).create(true).open(&path).with_context(|| format!("open {}", path.display()))?;
     for _ in 0..AGENT_LOCK_RETRIES {
         match file.try_lock() {
@@ -103,15 +116,16 @@ pub async fn lock(state: &Path) -> anyhow::Result<File> {
             Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("lock {}", path.display())),
         }
     }
-    bail!("{} is in use by another server or agent: give this one a --data-dir of its own", state.display())
+    bail!("{} is in use by another server or agent; use a different --data-dir", state_dir.display())
 }
 
-/// Logs come with a Pod's first container, and go last.
-fn has_pods(state: &Path) -> bool {
-    has_entries(&state.join("node").join("logs"))
+/// Checks the log directory, because logs are created with a Pod's first container and removed
+/// last.
+fn has_pods(state_dir: &Path) -> bool {
+    has_entries(&state_dir.join("node").join("logs"))
 }
 
-/// One that cannot be read may have.
+/// Treats an unreadable directory as non-empty.
 fn has_entries(directory: &Path) -> bool {
     fs::read_dir(directory).map_or_else(|error| error.kind() != ErrorKind::NotFound, |mut entries| entries.next().is_some())
 }
@@ -122,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_directory_has_one_agent() {
+    async fn lock_is_exclusive() {
         let directory = tempfile::tempdir().unwrap();
         let first = lock(directory.path()).await.unwrap();
         assert!(lock(directory.path()).await.unwrap_err().to_string().contains("in use"));
@@ -131,24 +145,24 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_changes_hands_only_without_pods() {
+    fn owner_changes_only_without_pods() {
         let directory = tempfile::tempdir().unwrap();
-        let (state, own, cri) = (directory.path(), RuntimeChoice::Own, RuntimeChoice::Cri("/s".into()));
-        let claimed = |node, cluster, runtime| claim(state, &Owner { node, cluster, runtime }).map_err(|error| error.to_string());
-        claimed("a", "1", &cri).unwrap();
-        assert_eq!(kept_name(state).unwrap(), None);
-        claimed("b", "", &own).unwrap();
+        let (state_dir, embedded, cri) = (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
+        let try_claim = |node, cluster, runtime| claim(state_dir, &Owner { node, cluster, runtime }).map_err(|error| error.to_string());
+        try_claim("a", "1", &cri).unwrap();
+        assert_eq!(saved_node_name(state_dir).unwrap(), None);
+        try_claim("b", "", &embedded).unwrap();
 
-        fs::create_dir_all(state.join("node/logs/default_p_uid")).unwrap();
-        assert_eq!(kept_name(state).unwrap().as_deref(), Some("b"));
-        assert!(claimed("a", "", &own).unwrap_err().contains("--node-name b"));
-        assert!(claimed("b", "1", &own).unwrap_err().contains("another cluster"));
-        assert!(claimed("b", "", &cri).unwrap_err().contains("another runtime (embedded)"));
-        claimed("b", "", &own).unwrap();
-        fs::write(state.join(OWNER), [0; 4]).unwrap();
-        claimed("a", "1", &cri).unwrap();
-        fs::remove_file(state.join(OWNER)).unwrap();
-        fs::create_dir(state.join(OWNER)).unwrap();
-        assert!(claimed("b", "", &own).unwrap_err().starts_with("read "));
+        fs::create_dir_all(state_dir.join("node/logs/default_p_uid")).unwrap();
+        assert_eq!(saved_node_name(state_dir).unwrap().as_deref(), Some("b"));
+        assert!(try_claim("a", "", &embedded).unwrap_err().contains("--node-name b"));
+        assert!(try_claim("b", "1", &embedded).unwrap_err().contains("another cluster"));
+        assert!(try_claim("b", "", &cri).unwrap_err().contains("another runtime (embedded)"));
+        try_claim("b", "", &embedded).unwrap();
+        fs::write(state_dir.join(OWNER_FILE), [0; 4]).unwrap();
+        try_claim("a", "1", &cri).unwrap();
+        fs::remove_file(state_dir.join(OWNER_FILE)).unwrap();
+        fs::create_dir(state_dir.join(OWNER_FILE)).unwrap();
+        assert!(try_claim("b", "", &embedded).unwrap_err().starts_with("read "));
     }
 }

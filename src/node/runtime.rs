@@ -1,6 +1,4 @@
-//! What runs containers on this machine, and where their images come from.
-//!
-//! In: the choice of a runtime, directories. Out: handles for the node agent. Never: two runtimes for one agent.
+//! Opens the container runtime and image store for the node agent.
 
 use std::{
     path::{Path, PathBuf},
@@ -19,95 +17,107 @@ use piecework_node::{
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
-    linux::{LinuxOptions, LinuxRuntime, cni::Places},
+    linux::{LinuxOptions, LinuxRuntime, cni::CniPaths},
     rootless,
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::{cli::node::RuntimeChoice, data_dir};
 
-/// How long systemd may take to say whether the machine goes down.
-const SYSTEMD_ANSWER: Duration = Duration::from_secs(5);
-/// `oom_score_adj` of a process that runs containers, as the kubelet's.
+/// How long to wait for systemd to report whether the host is shutting down.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The agent's `oom_score_adj`, the same as the kubelet's.
 const AGENT_OOM_SCORE: i32 = -999;
 
-pub struct Containers {
+/// A node's container runtime and image source.
+pub struct NodeRuntime {
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
-    own: Option<Arc<LinuxRuntime>>,
-    other: Option<Arc<CriRuntime>>,
-    /// Where the image of this machine is mounted, if it is.
+    embedded: Option<Arc<LinuxRuntime>>,
+    cri: Option<Arc<CriRuntime>>,
+    /// The mount point of the host image, if enabled.
     host_image: Option<PathBuf>,
 }
 
-impl Containers {
-    /// `state`: the data directory; `store`: where this program's own images are; `host_image`: Pods may have the image of this machine's
-    /// root filesystem; `cni`: whose plugins make the Pods' network, if not the runtime itself.
+impl NodeRuntime {
+    /// Opens the selected runtime. `host_image` lets Pods use the host's root filesystem as an
+    /// image, and `cni` replaces the built-in network.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an option requires the embedded runtime but CRI is selected, or if the runtime,
+    /// image store or host image cannot be set up.
     pub async fn open(
         choice: &RuntimeChoice,
-        state: &Path,
-        store: &Path,
+        state_dir: &Path,
+        image_dir: &Path,
         registries: RegistryConfig,
         host_image: bool,
-        cni: Option<Places>,
+        cni: Option<CniPaths>,
         rlimits: Vec<Rlimit>,
     ) -> anyhow::Result<Self> {
-        outlive_containers();
-        let root = state.join("runtime");
+        lower_oom_score();
+        let root = state_dir.join("runtime");
         match choice {
-            RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image needs piecework's own runtime, not --runtime cri=..."),
+            RuntimeChoice::Cri(_) if host_image => bail!("--allow-host-image requires the embedded runtime and cannot be used with --runtime cri=..."),
             RuntimeChoice::Cri(_) if cni.is_some() => {
-                bail!("--cni-conf-dir needs piecework's own runtime: the one behind --runtime cri=... has a CNI configuration of its own")
+                bail!("--cni-conf-dir requires the embedded runtime; with --runtime cri=..., configure CNI in that runtime")
             }
             RuntimeChoice::Cri(_) if registries != RegistryConfig::default() => {
                 bail!("--hosts-dir, --insecure-registry and --registry-mirror do not apply to --runtime cri=...; configure that runtime")
             }
             RuntimeChoice::Cri(_) if !rlimits.is_empty() => {
-                bail!("--default-ulimit needs piecework's own runtime: with --runtime cri=..., set the limits on that runtime's service")
+                bail!("--default-ulimit requires the embedded runtime; with --runtime cri=..., set the limits on that runtime's service")
             }
             RuntimeChoice::Cri(socket) => {
                 let runtime = CriRuntime::open(socket, &root).await?;
-                Ok(Containers {
+                Ok(NodeRuntime {
                     images: Images::Runtime(runtime.clone()),
                     runtime: runtime.clone(),
-                    own: None,
-                    other: Some(runtime),
+                    embedded: None,
+                    cri: Some(runtime),
                     host_image: None,
                 })
             }
-            RuntimeChoice::Own => {
-                let shim = rootless::program();
-                let own = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
-                let mut images = ImageStore::open(store)?.with_registries(registries);
-                let mounted = data_dir::host_image(state);
-                // What an earlier process was allowed counts no more.
-                HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;
+            RuntimeChoice::Embedded => {
+                let shim = rootless::executable_path();
+                let embedded = LinuxRuntime::open(LinuxOptions { root, shim, shim_args: vec!["shim".into()], cni, rlimits })?;
+                let mut images = ImageStore::open(image_dir)?.with_registries(registries);
+                let mount_point = data_dir::host_image(state_dir);
+                // Remove a mount left by an earlier process, since the host image may no longer be
+                // allowed.
+                HostImage::unmount(&mount_point).with_context(|| format!("unmount {}", mount_point.display()))?;
                 if host_image {
-                    // For `piecework run`, the first is only a part of the data directory, which may be a server's as well.
+                    // Hide the parent too: for `piecework run`, `state_dir` is inside a data
+                    // directory that a server may also use.
                     let private = [
-                        std::fs::canonicalize(state)?,
-                        std::fs::canonicalize(store)?,
-                        std::fs::canonicalize(store.parent().unwrap_or(store))?,
+                        std::fs::canonicalize(state_dir)?,
+                        std::fs::canonicalize(image_dir)?,
+                        std::fs::canonicalize(image_dir.parent().unwrap_or(image_dir))?,
                     ];
-                    images = images.with_host(HostImage::mount(&mounted, &private.each_ref().map(PathBuf::as_path))?);
+                    images = images.with_host(HostImage::mount(&mount_point, &private.each_ref().map(PathBuf::as_path))?);
                 }
-                let host_image = host_image.then_some(mounted);
-                Ok(Containers { runtime: own.clone(), images: images.into(), own: Some(own), other: None, host_image })
+                let host_image = host_image.then_some(mount_point);
+                Ok(NodeRuntime { runtime: embedded.clone(), images: images.into(), embedded: Some(embedded), cri: None, host_image })
             }
         }
     }
 
     /// Completes a host shutdown, if one has begun, after the agent has stopped. `node_data` is the
     /// agent's data directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the remaining containers cannot be stopped before the deadline.
     pub async fn finish_shutdown(&self, shutdown: &HostShutdown, node_data: &Path) -> anyhow::Result<()> {
         let Some(deadline) = shutdown.deadline() else { return Ok(()) };
         let stop = async {
             host_shutdown::stop_remaining(&*self.runtime, &self.images, node_data, deadline, SystemClock.now()).await?;
-            if let Some(own) = &self.own {
-                own.stop_sandboxes().await?;
+            if let Some(embedded) = &self.embedded {
+                embedded.stop_sandboxes().await?;
             }
-            if let Some(other) = &self.other {
-                other.stop_sandboxes().await?;
+            if let Some(cri) = &self.cri {
+                cri.stop_sandboxes().await?;
             }
             anyhow::Ok(())
         };
@@ -115,34 +125,39 @@ impl Containers {
         stopped.unwrap_or_else(|elapsed| Err(elapsed.into())).context("stop the remaining containers for the host shutdown")
     }
 
-    /// Call it when the agent has ended. Containers go on running.
+    /// Releases the runtime after the agent has exited. Containers keep running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the runtime cannot be cleaned up or the host image cannot be unmounted.
     pub async fn close(self) -> anyhow::Result<()> {
-        if let Some(own) = self.own {
-            own.close_empty().await?;
+        if let Some(embedded) = self.embedded {
+            embedded.close_empty().await?;
         }
-        if let Some(other) = self.other {
-            other.close_empty().await?;
+        if let Some(cri) = self.cri {
+            cri.close_empty().await?;
         }
-        if let Some(mounted) = self.host_image {
-            HostImage::unmount(&mounted).with_context(|| format!("unmount {}", mounted.display()))?;
+        if let Some(mount_point) = self.host_image {
+            HostImage::unmount(&mount_point).with_context(|| format!("unmount {}", mount_point.display()))?;
         }
         Ok(())
     }
 }
 
-/// Guaranteed Pods have a score of -997: a machine without memory would kill who can evict them before any of them. What somebody has
-/// chosen stays, and without `CAP_SYS_RESOURCE` nothing changes.
-fn outlive_containers() {
+/// Protects the agent from the OOM killer, which would otherwise kill it before any Guaranteed Pod
+/// (score -997). Keeps a score set by the operator, and has no effect without `CAP_SYS_RESOURCE`.
+fn lower_oom_score() {
     const SCORE: &str = "/proc/self/oom_score_adj";
     if std::fs::read_to_string(SCORE).is_ok_and(|score| score.trim() == "0") {
         let _ = std::fs::write(SCORE, AGENT_OOM_SCORE.to_string());
     }
 }
 
-/// Whether systemd is about to end everything. One that does not answer is not.
+/// Returns whether systemd reports that the host is shutting down, or `false` if it does not
+/// respond.
 pub async fn host_is_shutting_down() -> bool {
-    let mut question = tokio::process::Command::new("systemctl");
-    question.arg("is-system-running").kill_on_drop(true);
-    let answer = tokio::time::timeout(SYSTEMD_ANSWER, question.output()).await;
-    matches!(answer, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
+    let mut command = tokio::process::Command::new("systemctl");
+    command.arg("is-system-running").kill_on_drop(true);
+    let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await;
+    matches!(output, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
 }

@@ -13,24 +13,26 @@ use nix::sys::signal::{Signal, raise};
 use tracing::{Event, Subscriber, field::Field};
 use tracing_subscriber::layer::{Context, Layer};
 
+/// A `tracing` layer that kills the process at the configured stage.
 pub struct CrashPoint {
-    /// As the log shows it: in quotes.
+    /// The stage name, quoted as in the log.
     stage: String,
-    left: AtomicU32,
+    remaining: AtomicU32,
 }
 
 impl CrashPoint {
+    /// Reads the crash point from the environment, if one is set.
     pub fn from_environment() -> Option<Self> {
-        let wish = std::env::var("PIECEWORK_DIES_AFTER_STAGE").ok()?;
-        let (number, stage) = wish.split_once(' ')?;
-        Some(CrashPoint { stage: format!("{stage:?}"), left: AtomicU32::new(number.parse().ok()?) })
+        let setting = std::env::var("PIECEWORK_DIES_AFTER_STAGE").ok()?;
+        let (count, stage) = setting.split_once(' ')?;
+        Some(CrashPoint { stage: format!("{stage:?}"), remaining: AtomicU32::new(count.parse().ok()?) })
     }
 }
 
 impl<S: Subscriber> Layer<S> for CrashPoint {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         event.record(&mut |field: &Field, value: &dyn Debug| {
-            if field.name() == "stage" && format!("{value:?}") == self.stage && self.left.fetch_sub(1, Ordering::Relaxed) == 1 {
+            if field.name() == "stage" && format!("{value:?}") == self.stage && self.remaining.fetch_sub(1, Ordering::Relaxed) == 1 {
                 // It does not return.
                 let _ = raise(Signal::SIGKILL);
             }

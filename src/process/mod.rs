@@ -16,7 +16,7 @@ use nix::sys::{
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
     stat::{Mode, umask},
 };
-use piecework_runtime::rootless::{self, Stay};
+use piecework_runtime::rootless::{self, RootlessSession};
 use piecework_telemetry::format_error_chain;
 
 use piecework_telemetry::LogQueue;
@@ -64,7 +64,7 @@ pub fn reset_umask() {
 pub struct Process {
     name: &'static str,
     log: LogQueue,
-    rootless: Option<Stay>,
+    rootless: Option<RootlessSession>,
 }
 
 impl Process {
@@ -118,7 +118,7 @@ impl Process {
             Err(error) => self.report_error(&anyhow::Error::new(error).context("cannot start the async runtime")),
         };
         if let Some(rootless) = self.rootless
-            && let Err(error) = rootless.end()
+            && let Err(error) = rootless.close()
         {
             tracing::warn!(%error, "failed to release the rootless namespaces; they remain until the next start");
         }

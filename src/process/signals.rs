@@ -1,7 +1,6 @@
-//! Termination signals as a shutdown flag that every part of the process can watch.
+//! Exposes termination signals as a shutdown flag or a stream.
 //!
-//! In: SIGINT and SIGTERM, for the stream also SIGHUP. Out: the flag, or a stream of these signals. Never: a raised flag that goes down
-//! again; an end by a SIGHUP that `nohup` keeps away; a process that only SIGKILL can end.
+//! The flag stays set once it is set. SIGHUP remains ignored under `nohup`.
 
 use std::{pin::pin, task::Poll, time::Duration};
 
@@ -11,60 +10,75 @@ use tokio::{
     sync::watch,
 };
 
-/// Signals so soon after the first one are the same wish: a terminal and a wrapper script may both send one.
-const ONE_WISH: Duration = Duration::from_secs(1);
+/// Signals this soon after the first are duplicates: a terminal and a wrapper script may both send
+/// one.
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// Every SIGINT and SIGTERM; a SIGHUP only before all others. The kernel and the shell both tell of a closed terminal, and nobody is there
-/// any more who could mean the second one as "at once".
+/// Returns a stream of SIGINT, SIGTERM and SIGHUP.
+///
+/// SIGHUP counts only as the first signal. The kernel and the shell both send it when a terminal
+/// closes, and the duplicate must not force an exit.
+///
+/// # Errors
+///
+/// Fails if a signal handler cannot be installed.
 pub fn interrupts() -> std::io::Result<impl Stream<Item = ()>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mut hangup = if ignores_hangup(&status) { None } else { Some(signal(SignalKind::hangup())?) };
     Ok(stream::poll_fn(move |context| {
         let hung_up = hangup.as_mut().is_some_and(|hangup| hangup.poll_recv(context).is_ready());
-        let came = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready() | hung_up;
-        if !came {
+        let received = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready() | hung_up;
+        if !received {
             return Poll::Pending;
         }
-        // Its handler stays, so a later one does not end the process either.
+        // The handler stays installed, so a later SIGHUP does not kill the process.
         hangup = None;
         Poll::Ready(Some(()))
     }))
 }
 
-/// Whether a process with this `/proc/PID/status` ignores SIGHUP, as below `nohup`. Bit n - 1 of the mask stands for signal n.
+/// Returns whether a `/proc/PID/status` shows SIGHUP as ignored, as under `nohup`. Bit n - 1 of the
+/// mask is signal n.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }
 
-/// The flag becomes true at the first SIGINT or SIGTERM. A later one ends the process at once: it may be killed at any moment, and
-/// whoever asks twice does not want to wait for a disk or a server that does not answer.
+/// Returns a flag that is set by the first SIGINT or SIGTERM.
+///
+/// A second signal exits immediately, without waiting for a hung disk or server. That is safe
+/// because the process tolerates being killed at any time.
+///
+/// # Errors
+///
+/// Fails if a signal handler cannot be installed.
 pub fn shutdown() -> std::io::Result<watch::Receiver<bool>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let signals = stream::poll_fn(move |context| {
-        let came = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready();
-        if came { Poll::Ready(Some(())) } else { Poll::Pending }
+        let received = interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready();
+        if received { Poll::Ready(Some(())) } else { Poll::Pending }
     });
     let (sender, receiver) = watch::channel(false);
-    tokio::spawn(follow(signals, sender, || std::process::exit(1)));
+    tokio::spawn(handle_signals(signals, sender, || std::process::exit(1)));
     Ok(receiver)
 }
 
-/// `at_once` is called at the second wish. Until then the flag's sender lives, so that receivers see `true` rather than a closed channel.
-async fn follow(signals: impl Stream<Item = ()>, flag: watch::Sender<bool>, at_once: impl FnOnce()) {
+/// Sets `flag` on the first signal and calls `force_exit` on the second. Keeps the sender alive, so
+/// that receivers see `true` and not a closed channel.
+async fn handle_signals(signals: impl Stream<Item = ()>, flag: watch::Sender<bool>, force_exit: impl FnOnce()) {
     let mut signals = pin!(signals);
     signals.next().await;
     let _ = flag.send(true);
-    tokio::time::sleep(ONE_WISH).await;
+    tokio::time::sleep(DEBOUNCE).await;
     while signals.next().now_or_never().flatten().is_some() {}
     signals.next().await;
-    at_once();
+    force_exit();
 }
 
 /// Resolves when the flag is true.
-pub async fn raised(flag: &mut watch::Receiver<bool>) {
-    if flag.wait_for(|raised| *raised).await.is_err() {
+pub async fn wait_for_shutdown(flag: &mut watch::Receiver<bool>) {
+    if flag.wait_for(|is_set| *is_set).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -78,21 +92,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_signal_asks_and_a_later_one_does_not_wait() {
+    async fn second_signal_forces_exit_after_debounce() {
         let cases: [(&[u64], (bool, bool)); 4] =
             [(&[], (false, false)), (&[0], (true, false)), (&[0, 10, 20], (true, false)), (&[0, 10, 5000], (true, true))];
         for (milliseconds, expected) in cases {
-            let (flag, raised) = watch::channel(false);
-            let ended = Cell::new(false);
-            let begun = Instant::now();
-            let signals = stream::iter(milliseconds).then(|at| sleep_until(begun + Duration::from_millis(*at))).chain(stream::pending());
-            let _ = timeout(Duration::from_secs(60), follow(signals, flag, || ended.set(true))).await;
-            assert_eq!((*raised.borrow(), ended.get()), expected, "signals after {milliseconds:?} ms");
+            let (flag, is_set) = watch::channel(false);
+            let exited = Cell::new(false);
+            let start = Instant::now();
+            let signals = stream::iter(milliseconds).then(|offset| sleep_until(start + Duration::from_millis(*offset))).chain(stream::pending());
+            let _ = timeout(Duration::from_secs(60), handle_signals(signals, flag, || exited.set(true))).await;
+            assert_eq!((*is_set.borrow(), exited.get()), expected, "signals after {milliseconds:?} ms");
         }
     }
 
     #[test]
-    fn an_ignored_hangup_is_seen() {
+    fn detects_ignored_sighup() {
         for (status, expected) in [
             ("Name:\tpiecework\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001001\n", true),
             ("SigBlk:\t0000000000000001\nSigIgn:\t0000000000001000\nSigCgt:\t0000000000000001\n", false),

@@ -1,7 +1,7 @@
-//! The address of the cluster: a TCP load balancer in front of the servers, as docs/operations.md advises.
+//! A TCP load balancer in front of the servers, as recommended in docs/operations.md.
 //!
-//! In: connections, which servers pass their health checks (the test knows). Out: each connection goes to one healthy server.
-//! Never: leaves a connection with a server that is out: real balancers end those too.
+//! The test supplies the servers' health. Like a real balancer, it closes connections to a server
+//! that becomes unhealthy.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -12,24 +12,24 @@ use tokio::{
     time::timeout,
 };
 
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub async fn serve(listener: TcpListener, servers: Vec<SocketAddr>, healthy: watch::Receiver<Vec<bool>>) {
-    for turn in 0.. {
+    for offset in 0.. {
         let Ok((client, _)) = listener.accept().await else { continue };
-        tokio::spawn(pass(client, turn, servers.clone(), healthy.clone()));
+        tokio::spawn(proxy(client, offset, servers.clone(), healthy.clone()));
     }
 }
 
-async fn pass(mut client: TcpStream, turn: usize, servers: Vec<SocketAddr>, mut healthy: watch::Receiver<Vec<bool>>) {
-    for number in (turn..turn + servers.len()).map(|number| number % servers.len()) {
-        if !healthy.borrow()[number] {
+async fn proxy(mut client: TcpStream, offset: usize, servers: Vec<SocketAddr>, mut healthy: watch::Receiver<Vec<bool>>) {
+    for index in (offset..offset + servers.len()).map(|index| index % servers.len()) {
+        if !healthy.borrow()[index] {
             continue;
         }
-        let Ok(Ok(mut server)) = timeout(CONNECT, TcpStream::connect(servers[number])).await else { continue };
+        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(servers[index])).await else { continue };
         tokio::select! {
             biased;
-            _ = healthy.wait_for(|healthy| !healthy[number]) => {}
+            _ = healthy.wait_for(|healthy| !healthy[index]) => {}
             _ = copy_bidirectional(&mut client, &mut server) => {}
         }
         return;

@@ -1,7 +1,7 @@
-//! What fails, and when: one thing at a time, of everything that a majority can do without.
+//! Generates a failure schedule from a seed.
 //!
-//! In: a seed. Out: steps, timed by the cluster's own beats (renewals of Leases: some five a second). Never: two failures that together
-//! leave no majority of etcd.
+//! Failures happen one at a time, so etcd always keeps its quorum. Time is measured in heartbeats
+//! (Lease renewals, about five per second).
 
 use piecework_sim::random::Random;
 
@@ -9,31 +9,31 @@ use crate::topology::{AGENTS, SERVERS};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// `kill -9` of a server, which is started again.
+    /// Kills a server with SIGKILL and restarts it.
     KillServer(usize),
-    /// A server that stands still (SIGSTOP) and goes on with what it believed.
+    /// Pauses a server with SIGSTOP. It resumes with stale state.
     PauseServer(usize),
     KillEtcd(usize),
-    /// The cable of a machine with a server and an etcd member.
-    CutServer(usize),
+    /// Disconnects a host that runs a server and an etcd member.
+    PartitionServer(usize),
     KillAgent(usize),
-    CutAgent(usize),
+    PartitionAgent(usize),
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// Beats after the end of the one before.
-    pub after: u64,
+    /// Heartbeats after the previous step.
+    pub delay: u64,
     pub failure: Failure,
-    /// Beats.
-    pub lasts: u64,
+    /// Duration in heartbeats.
+    pub duration: u64,
 }
 
-/// Nodes are given up after ten seconds, leaders after three: some failures are shorter, some longer.
-const LASTS: [u64; 4] = [3, 15, 30, 75];
+/// Durations on both sides of the leader timeout (three seconds) and the node timeout (ten).
+const DURATIONS: [u64; 4] = [3, 15, 30, 75];
 
 pub fn plan(seed: u64) -> Vec<Step> {
-    let mut random = Random::of(seed, "failures", 0);
+    let mut random = Random::new(seed, "failures", 0);
     (0..random.between(2, 3))
         .map(|_| {
             let (server, agent) = (random.between(0, SERVERS as u64 - 1) as usize, random.between(0, AGENTS as u64 - 1) as usize);
@@ -41,11 +41,11 @@ pub fn plan(seed: u64) -> Vec<Step> {
                 Failure::KillServer(server),
                 Failure::PauseServer(server),
                 Failure::KillEtcd(server),
-                Failure::CutServer(server),
+                Failure::PartitionServer(server),
                 Failure::KillAgent(agent),
-                Failure::CutAgent(agent),
+                Failure::PartitionAgent(agent),
             ]);
-            Step { after: random.between(2, 12), failure, lasts: random.pick(&LASTS) }
+            Step { delay: random.between(2, 12), failure, duration: random.pick(&DURATIONS) }
         })
         .collect()
 }

@@ -1,10 +1,9 @@
-//! Three servers, three etcd members and four agents with real containers, each on a machine of its own, under a schedule of failures that
-//! follows from a seed.
+//! Runs three servers, three etcd members and four agents with real containers under seeded failure
+//! schedules. Hosts are private network namespaces.
 //!
-//! In: how many schedules (`CLUSTER_SCHEDULES`, else those of every test run), the first seed (`CLUSTER_SEED`). Out: every Job reached the
-//! outcome that its script says, the auditors of the simulation found every Pod counted once, and what clients saw of the API is
-//! linearizable.
-//! Never: an interface outside of the namespaces that this process makes; a wait for a time instead of the cluster's own signs of life.
+//! Every Job must reach its expected outcome, the simulation's auditors must find no violation, and
+//! the API must be linearizable. `CLUSTER_SCHEDULES` sets the number of schedules and
+//! `CLUSTER_SEED` the first seed.
 #![allow(clippy::unwrap_used)]
 
 mod balancer;
@@ -29,101 +28,102 @@ use std::sync::{Arc, Mutex, PoisonError};
 use libtest_mimic::{Arguments, Trial};
 use piecework_harness::{Requirement, guard};
 use tokio::{runtime::Runtime, sync::watch};
-use topology::Sites;
+use topology::Topology;
 
-/// Schedules of every test run; `make test-cluster` runs fifty.
+/// The default number of schedules. `make test-cluster` runs fifty.
 const SCHEDULES: u64 = 6;
 
 fn main() {
     let mut arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
-        // May have to download a package. Then, before there is a second thread:
+        // Build the image first, since it may need a download. The namespace must be entered while
+        // the process is single-threaded.
         fixture::busybox_layout();
         network::enter_own_network();
     }
-    // One cluster for all: its schedules follow each other.
+    // The schedules share one cluster, so they run serially.
     arguments.test_threads = Some(1);
-    let number = |name: &str, usual: u64| std::env::var(name).ok().map_or(usual, |text| text.parse().expect("a number"));
+    let number = |name: &str, default: u64| std::env::var(name).ok().map_or(default, |text| text.parse().expect("expected a number"));
     let first = number("CLUSTER_SEED", 1);
-    let stage = Arc::new(Mutex::new(None));
+    let cluster = Arc::new(Mutex::new(None));
     let trials = (first..first + number("CLUSTER_SCHEDULES", SCHEDULES))
         .map(|seed| {
-            let stage = stage.clone();
+            let cluster = cluster.clone();
             let trial = Trial::test(format!("failures of seed {seed}"), move || {
-                stage.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(Stage::new).play(seed);
+                cluster.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(TestCluster::new).run_schedule(seed);
                 Ok(())
             });
             guard(trial, &[Requirement::Root, Requirement::Program("etcd")])
         })
         .collect();
     let conclusion = libtest_mimic::run(&arguments, trials);
-    if let Some(stage) = stage.lock().unwrap_or_else(PoisonError::into_inner).take() {
-        stage.close();
+    if let Some(cluster) = cluster.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        cluster.close();
     }
     conclusion.exit();
 }
 
-struct Stage {
+struct TestCluster {
     runtime: Runtime,
-    sites: Sites,
+    topology: Topology,
     observer: observer::Observer,
 }
 
-impl Stage {
+impl TestCluster {
     fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (sites, observer) = runtime.block_on(async {
-            let mut sites = Sites::new();
-            // Before the first server writes anything, so that the auditors know all.
-            let observer = observer::Observer::new(sites.store().await).await;
-            sites.start().await;
-            (sites, observer)
+        let (topology, observer) = runtime.block_on(async {
+            let mut topology = Topology::new();
+            // Start watching before any server writes, so that the auditors see every change.
+            let observer = observer::Observer::new(topology.store().await).await;
+            topology.start().await;
+            (topology, observer)
         });
-        Stage { runtime, sites, observer }
+        TestCluster { runtime, topology, observer }
     }
 
-    fn play(&mut self, seed: u64) {
-        let Stage { runtime, sites, observer } = self;
+    fn run_schedule(&mut self, seed: u64) {
+        let TestCluster { runtime, topology, observer } = self;
         runtime.block_on(async {
-            observer.name(format!("seed {seed}"));
+            observer.set_name(format!("seed {seed}"));
             let jobs = load::jobs(seed);
-            let clients = sites.clients().await;
+            let clients = topology.clients().await;
             load::create(&clients[(seed % 3) as usize], &jobs).await;
-            let (beat, beats) = watch::channel(0);
-            observer.beat = beat;
-            let registers = registers::exercise(seed, &clients, &beats).await;
+            let (heartbeat, heartbeats) = watch::channel(0);
+            observer.heartbeat = heartbeat;
+            let registers = registers::start_clients(seed, &clients, &heartbeats).await;
 
             let plan = failures::plan(seed);
             println!("seed {seed}: {plan:?}");
             for step in plan {
-                observer.beats(step.after).await;
-                observer.note(format!("{:?} begins", step.failure));
-                sites.begin(step.failure);
-                observer.beats(step.lasts).await;
-                observer.note(format!("{:?} ends", step.failure));
-                sites.end(step.failure);
-                // Creations whose answers somebody did not get may have happened.
-                observer.audit.surplus += load::MOST_PARALLEL;
+                observer.wait_for_heartbeats(step.delay).await;
+                observer.log(format!("{:?} begins", step.failure));
+                topology.inject(step.failure);
+                observer.wait_for_heartbeats(step.duration).await;
+                observer.log(format!("{:?} ends", step.failure));
+                topology.recover(step.failure);
+                // Creates whose responses were lost may have succeeded.
+                observer.audit.allowed_extra_pods += load::MAX_PARALLELISM;
             }
-            observer.settled().await;
+            observer.wait_until_settled().await;
 
-            observer.beat = watch::channel(0).0;
-            drop(beats);
+            observer.heartbeat = watch::channel(0).0;
+            drop(heartbeats);
             let history = registers.finish().await;
             for client in &clients {
-                load::check(client, &jobs).await.unwrap_or_else(|why| observer.fail(&why));
+                load::check(client, &jobs).await.unwrap_or_else(|reason| observer.fail(&reason));
             }
-            history.unwrap_or_else(|why| observer.fail(&why));
-            observer.books_are_right();
+            history.unwrap_or_else(|reason| observer.fail(&reason));
+            observer.check_counters();
             for job in &jobs {
-                observer.audit.deletion_asked(&job.name);
+                observer.audit.expect_deletion(&job.name);
             }
             load::delete(&clients[0], &jobs).await;
-            observer.empty().await;
+            observer.wait_until_empty().await;
         });
     }
 
     fn close(mut self) {
-        self.sites.stop();
+        self.topology.stop();
     }
 }

@@ -1,7 +1,5 @@
-//! Sees every change in etcd, in order, and shows it to the auditors of the simulation.
-//!
-//! In: a watch of the whole store. Out: the cluster's beats, that all is at rest, or a failed test with the last changes. Never: a question
-//! to a server.
+//! Watches etcd directly and feeds every change to the simulation's auditors. Also counts Lease
+//! renewals, which serve as the test's clock.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -10,19 +8,19 @@ use piecework_store::{EtcdStore, Store, Watch};
 use tokio::{sync::watch, time::timeout};
 
 const LEASES: &str = "/coordination.k8s.io/leases/";
-/// Lines that a failed test shows.
-const LINES: usize = 150;
-/// A cluster with a majority says something every second. Longer silence is a failure of the test, not its pace.
-const SILENCE: Duration = Duration::from_secs(60);
-/// Beats within which everything has to be at rest after the last failure: some three minutes.
-const PATIENCE: u64 = 900;
+/// The number of recent log lines shown on failure.
+const MAX_LOG_LINES: usize = 150;
+/// A cluster with a quorum writes every second, so this much silence fails the test.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The heartbeats allowed for settling after the last failure: about three minutes.
+const SETTLE_HEARTBEATS: u64 = 900;
 
 pub struct Observer {
     pub audit: Audit,
-    /// Told of every beat.
-    pub beat: watch::Sender<u64>,
+    /// Publishes the heartbeat count.
+    pub heartbeat: watch::Sender<u64>,
     changes: Watch,
-    beats: u64,
+    heartbeats: u64,
     lines: VecDeque<String>,
     name: String,
     _store: Arc<EtcdStore>,
@@ -31,78 +29,78 @@ pub struct Observer {
 impl Observer {
     pub async fn new(store: Arc<EtcdStore>) -> Self {
         let changes = store.watch("", store.revision().await.unwrap()).await.unwrap();
-        let (audit, beat) = (Audit::default(), watch::channel(0).0);
-        Observer { audit, beat, changes, beats: 0, lines: VecDeque::new(), name: String::new(), _store: store }
+        let (audit, heartbeat) = (Audit::default(), watch::channel(0).0);
+        Observer { audit, heartbeat, changes, heartbeats: 0, lines: VecDeque::new(), name: String::new(), _store: store }
     }
 
-    pub fn name(&mut self, name: String) {
+    pub fn set_name(&mut self, name: String) {
         self.name = name;
     }
 
-    pub fn note(&mut self, line: String) {
-        if self.lines.len() == LINES {
+    pub fn log(&mut self, line: String) {
+        if self.lines.len() == MAX_LOG_LINES {
             self.lines.pop_front();
         }
         self.lines.push_back(line);
     }
 
-    pub fn fail(&self, why: &str) -> ! {
+    pub fn fail(&self, reason: &str) -> ! {
         let lines: Vec<&str> = self.lines.iter().map(String::as_str).collect();
-        panic!("{}: {why}\n{}\n{}", self.name, lines.join("\n"), self.audit.summary().join("\n"));
+        panic!("{}: {reason}\n{}\n{}", self.name, lines.join("\n"), self.audit.summary().join("\n"));
     }
 
-    fn keep(&self, law: Result<(), Violation>) {
-        if let Err(violation) = law {
+    fn fail_on_violation(&self, result: Result<(), Violation>) {
+        if let Err(violation) = result {
             self.fail(&format!("{violation:?}"));
         }
     }
 
-    async fn next(&mut self) {
-        let changes = match timeout(SILENCE, self.changes.recv()).await {
+    async fn process_batch(&mut self) {
+        let changes = match timeout(IDLE_TIMEOUT, self.changes.recv()).await {
             Ok(Some(Ok(changes))) => changes,
             Ok(other) => self.fail(&format!("the watch of etcd ended: {other:?}")),
             Err(_) => self.fail("nothing was written for a minute"),
         };
-        self.beats += changes.iter().filter(|change| change.key.starts_with(LEASES)).count() as u64;
-        self.beat.send_replace(self.beats);
+        self.heartbeats += changes.iter().filter(|change| change.key.starts_with(LEASES)).count() as u64;
+        self.heartbeat.send_replace(self.heartbeats);
         let mut lines = Vec::new();
-        let law = self.audit.take(&changes, &mut |line| lines.push(line));
+        let result = self.audit.observe(&changes, &mut |line| lines.push(line));
         for line in lines.into_iter().filter(|line| !line.contains(LEASES)) {
-            self.note(line);
+            self.log(line);
         }
-        self.keep(law);
+        self.fail_on_violation(result);
     }
 
-    pub async fn beats(&mut self, count: u64) {
-        let until = self.beats + count;
-        while self.beats < until {
-            self.next().await;
+    pub async fn wait_for_heartbeats(&mut self, count: u64) {
+        let target = self.heartbeats + count;
+        while self.heartbeats < target {
+            self.process_batch().await;
         }
     }
 
-    async fn until(&mut self, unmet: impl Fn(&Audit) -> Option<String>) {
-        let patience = self.beats + PATIENCE;
-        while let Some(why) = unmet(&self.audit) {
-            if self.beats > patience {
-                self.fail(&why);
+    async fn wait_until(&mut self, unmet: impl Fn(&Audit) -> Option<String>) {
+        let deadline = self.heartbeats + SETTLE_HEARTBEATS;
+        while let Some(reason) = unmet(&self.audit) {
+            if self.heartbeats > deadline {
+                self.fail(&reason);
             }
-            self.next().await;
+            self.process_batch().await;
         }
     }
 
-    /// Every Job has ended, and no Pod is on its way.
-    pub async fn settled(&mut self) {
-        self.until(Audit::unsettled).await;
+    /// Waits until every Job and Pod has finished.
+    pub async fn wait_until_settled(&mut self) {
+        self.wait_until(Audit::pending_work).await;
     }
 
-    /// The counters against a count of the Pods.
-    pub fn books_are_right(&self) {
-        self.keep(self.audit.settle(&[], &[]));
+    /// Checks Job counters against Pod outcomes.
+    pub fn check_counters(&self) {
+        self.fail_on_violation(self.audit.check_final_state(&[], &[]));
     }
 
-    /// Everything that was deleted is gone.
-    pub async fn empty(&mut self) {
-        self.until(|audit| [JOBS, PODS].into_iter().find(|prefix| audit.count(prefix) > 0).map(|prefix| format!("{prefix} is not empty")))
+    /// Waits until no Job or Pod is left.
+    pub async fn wait_until_empty(&mut self) {
+        self.wait_until(|audit| [JOBS, PODS].into_iter().find(|prefix| audit.count(prefix) > 0).map(|prefix| format!("{prefix} is not empty")))
             .await;
     }
 }

@@ -1,14 +1,12 @@
-//! Clients of all servers read and write the same objects while things fail; the record of it has to be linearizable.
-//!
-//! In: a client for each server, the cluster's beats. Out: a verdict on each object's history. Never: a value that is written twice; a
-//! guess about a write without an answer.
+//! Checks that the API is linearizable under failures. Clients of all servers read and write shared
+//! ConfigMaps, each used as a register.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client, api::PostParams};
 use piecework_sim::{
-    linearizability::{Deed, Operation, check},
+    linearizability::{Access, Operation, check},
     random::Random,
 };
 use tokio::{
@@ -18,10 +16,9 @@ use tokio::{
 };
 
 const REGISTERS: u64 = 2;
-/// After so long a client gives up on an answer.
-const PATIENCE: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub struct Exercise(JoinSet<Vec<(u64, Operation)>>);
+pub struct RegisterClients(JoinSet<Vec<(u64, Operation)>>);
 
 fn register(seed: u64, number: u64, value: u64) -> (String, ConfigMap) {
     let name = format!("register-{seed}-{number}");
@@ -30,35 +27,36 @@ fn register(seed: u64, number: u64, value: u64) -> (String, ConfigMap) {
     (name, object)
 }
 
-/// Makes the registers and sets the clients to work; each does something at every beat, until there are no more.
-pub async fn exercise(seed: u64, clients: &[Client], beats: &watch::Receiver<u64>) -> Exercise {
+/// Creates the registers and starts the clients. Each performs one operation per heartbeat until
+/// the channel closes.
+pub async fn start_clients(seed: u64, clients: &[Client], heartbeats: &watch::Receiver<u64>) -> RegisterClients {
     let objects: Api<ConfigMap> = Api::default_namespaced(clients[0].clone());
     for number in 0..REGISTERS {
         objects.create(&PostParams::default(), &register(seed, number, 0).1).await.unwrap();
     }
     let start = Instant::now();
-    let mut working = JoinSet::new();
+    let mut workers = JoinSet::new();
     for (number, client) in clients.iter().enumerate() {
         let worker =
-            Worker { seed, start, objects: Api::default_namespaced(client.clone()), random: Random::of(seed, "client", number as u64) };
-        // Two at each server, so that they also compete there.
-        for half in 0..2 {
-            working.spawn(worker.clone().work(number as u64 * 2 + half, beats.clone()));
+            Worker { seed, start, objects: Api::default_namespaced(client.clone()), random: Random::new(seed, "client", number as u64) };
+        // Two workers per server, so that requests also race within one server.
+        for slot in 0..2 {
+            workers.spawn(worker.clone().work(number as u64 * 2 + slot, heartbeats.clone()));
         }
     }
-    Exercise(working)
+    RegisterClients(workers)
 }
 
-impl Exercise {
-    /// Call it after the last beat.
+impl RegisterClients {
+    /// Checks the histories. Call this after closing the heartbeat channel.
     pub async fn finish(self) -> Result<(), String> {
         let all: Vec<(u64, Operation)> = self.0.join_all().await.into_iter().flatten().collect();
         for number in 0..REGISTERS {
             let history: Vec<Operation> = all.iter().filter(|(register, _)| *register == number).map(|(_, operation)| *operation).collect();
-            check(&history).map_err(|why| format!("register {number} is not linearizable: {why}"))?;
-            let answered = history.iter().filter(|operation| operation.answered.is_some()).count();
-            if answered < 20 {
-                return Err(format!("{answered} answers about register {number} prove nothing"));
+            check(&history).map_err(|reason| format!("register {number} is not linearizable: {reason}"))?;
+            let completed = history.iter().filter(|operation| operation.completed_at.is_some()).count();
+            if completed < 20 {
+                return Err(format!("only {completed} operations on register {number} completed"));
             }
         }
         Ok(())
@@ -74,31 +72,31 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(mut self, worker: u64, mut beats: watch::Receiver<u64>) -> Vec<(u64, Operation)> {
+    async fn work(mut self, worker: u64, mut heartbeats: watch::Receiver<u64>) -> Vec<(u64, Operation)> {
         let mut history = Vec::new();
-        let mut random = Random::of(self.random.next(), "worker", worker);
-        for turn in 1.. {
-            if beats.changed().await.is_err() {
+        let mut random = Random::new(self.random.next(), "worker", worker);
+        for iteration in 1.. {
+            if heartbeats.changed().await.is_err() {
                 break;
             }
             let number = random.between(0, REGISTERS - 1);
-            // No two workers and no two turns write the same.
-            let value = turn * 100 + worker;
-            let deed = random.chance(400).then_some(Deed::Write(value));
-            let asked = self.start.elapsed();
+            // Unique across workers and iterations.
+            let value = iteration * 100 + worker;
+            let access = random.chance(400).then_some(Access::Write(value));
+            let sent_at = self.start.elapsed();
             let (name, object) = register(self.seed, number, value);
-            let deed = match deed {
-                // An error may come after the write has happened.
-                Some(write) => match timeout(PATIENCE, self.objects.replace(&name, &PostParams::default(), &object)).await {
+            let access = match access {
+                // A failed write may still have been applied.
+                Some(write) => match timeout(REQUEST_TIMEOUT, self.objects.replace(&name, &PostParams::default(), &object)).await {
                     Ok(Ok(_)) => Some((write, Some(self.start.elapsed()))),
                     _ => Some((write, None)),
                 },
-                None => match timeout(PATIENCE, self.objects.get(&name)).await {
-                    Ok(Ok(seen)) => Some((Deed::Read(seen.data.unwrap()["value"].parse().unwrap()), Some(self.start.elapsed()))),
+                None => match timeout(REQUEST_TIMEOUT, self.objects.get(&name)).await {
+                    Ok(Ok(config_map)) => Some((Access::Read(config_map.data.unwrap()["value"].parse().unwrap()), Some(self.start.elapsed()))),
                     _ => None,
                 },
             };
-            history.extend(deed.map(|(deed, answered)| (number, Operation { deed, asked, answered })));
+            history.extend(access.map(|(access, completed_at)| (number, Operation { access, sent_at, completed_at })));
         }
         history
     }

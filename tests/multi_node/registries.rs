@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     fixture::{Kubectl, PIECEWORK, Server, busybox_layout, job, newest_kubectl, text},
-    network::{Machine, SWITCH, enter_own_network, make_token},
+    network::{TestHost, SWITCH, enter_own_network, create_token},
 };
 
 /// Creates a certificate, the user `robot` with the password `secret`, and credential helpers.
@@ -156,20 +156,20 @@ fn job_from(name: &str, port: u16) -> String {
 }
 
 fn check_run_and_server(directory: &Path) {
-    let node = Machine::bare(directory, "single", 1);
+    let node = TestHost::bare(directory, "single", 1);
     let insecure = format!("--insecure-registry={SWITCH}/24");
     write_docker_config(directory, "{}");
     let manifest = directory.join("job.yaml");
     fs::write(&manifest, job_from("plain", 5000)).unwrap();
-    let mut command = configure(node.inside("timeout"), directory);
+    let mut command = configure(node.command("timeout"), directory);
     let output = command.args(["120", PIECEWORK, "run", &insecure]).arg(manifest).arg("--data-dir").arg(&node.data).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
 
-    let mut command = configure(node.inside(PIECEWORK), directory);
+    let mut command = configure(node.command(PIECEWORK), directory);
     command.arg("server");
     let server = Server::launch(command, &node.data, &format!("{}:6443", node.address), &[&insecure]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
-    // The same document names a helper in vain in a Secret, and with success on the node.
+    // A credential helper is ignored in a Secret but used in the node's configuration.
     let config = r#"{"auths": {}, "credsStore": "sample"}"#;
     let literal = format!("--from-literal=.dockerconfigjson={config}");
     kubectl.ok(&["create", "secret", "generic", "pull", "--type=kubernetes.io/dockerconfigjson", &literal]);
@@ -183,13 +183,13 @@ fn check_run_and_server(directory: &Path) {
 }
 
 fn check_agent(directory: &Path) {
-    let mut node = Machine::bare(directory, "worker", 2);
+    let mut node = TestHost::bare(directory, "worker", 2);
     let server = Server::start_at(&directory.join("server"), &format!("{SWITCH}:6443"), &["--no-agent"]);
-    let (token, _) = make_token(directory, &server.data);
+    let (token, _) = create_token(directory, &server.data);
     node.start_agent(&["--token-file", token.to_str().unwrap(), "--hosts-dir", directory.join("certs.d").to_str().unwrap()]);
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
     kubectl.apply(&job_from("tls", 5001));
     kubectl.wait("condition=complete", "job/tls");
-    server.empty();
+    server.delete_workloads();
     node.stop_agent();
 }

@@ -1,5 +1,5 @@
-//! What programs expect of a container runtime: shared `/etc` files, 32-bit system calls, image
-//! volumes, resource limits and OOM kills. The manifests are in `tests/cases/containers`.
+//! Tests runtime features that applications rely on: shared `/etc` files, 32-bit system calls,
+//! image volumes, resource limits and OOM kills. The manifests are in `tests/cases/containers`.
 
 use std::{fs, process::Command};
 

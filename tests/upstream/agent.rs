@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::{
     fixture::{self, Kubectl, job, repository, text},
     kubeadm::ControlPlane,
-    network::{self, Machine},
+    network::{self, TestHost},
 };
 
 const READY: &str = r#".status.conditions[?(@.type=="Ready")]"#;
@@ -30,7 +30,7 @@ fn run() {
     let k = &cluster.kubectl;
     let flags = cluster.create_join_flags();
     let flags = flags.each_ref().map(String::as_str);
-    let mut worker = Machine::start(directory.path(), "worker", 1);
+    let mut worker = TestHost::start(directory.path(), "worker", 1);
     worker.start_agent(&flags);
 
     k.apply(&job(
@@ -46,7 +46,7 @@ fn run() {
     serves_exec_and_services(k);
     authorizes_callers(&cluster, &worker);
 
-    let mut second = Machine::bare(directory.path(), "second", 2);
+    let mut second = TestHost::bare(directory.path(), "second", 2);
     second.start_agent(&[&flags[..], &["--wait-for-pod-cidr"]].concat());
     wait_until_not_ready(k, "second", "spec.podCIDR");
     // The field is immutable, so this fails if the agent has chosen a range itself.
@@ -92,8 +92,8 @@ fn serves_exec_and_services(k: &Kubectl) {
     }
 }
 
-/// Calls the agent's port directly, as a user whom the cluster's CA knows.
-fn authorizes_callers(cluster: &ControlPlane, worker: &Machine) {
+/// Calls the agent's port directly, with a client certificate from the cluster's CA.
+fn authorizes_callers(cluster: &ControlPlane, worker: &TestHost) {
     const LOGS: &str = "/containerLogs/default/web/web";
     const STREAMS: [&str; 3] =
         ["/exec/default/web/web?command=id&output=1", "/attach/default/web/web?output=1", "/portForward/default/web"];

@@ -128,11 +128,11 @@ fn compare_roles() -> Result<(), Failed> {
     for [_, namespace, name] in ours.iter().map(|object| identify(object)).filter(|[kind, ..]| *kind == "RoleBinding") {
         upstream.kubectl(&["wait", "--for=create", "--timeout=5m", "--namespace", namespace, "rolebinding", name]);
     }
-    let theirs: Value = serde_json::from_str(&upstream.kubectl(&list))?;
+    let upstream_objects: Value = serde_json::from_str(&upstream.kubectl(&list))?;
 
     for object in ours {
         let id = identify(object);
-        let reference = elements(&theirs["items"]).find(|other| identify(other) == id).ok_or(format!("Kubernetes has no {id:?}"))?;
+        let reference = elements(&upstream_objects["items"]).find(|other| identify(other) == id).ok_or(format!("Kubernetes has no {id:?}"))?;
         assert_eq!(object["roleRef"], reference["roleRef"], "{id:?}");
         assert!(elements(&object["subjects"]).all(|subject| elements(&reference["subjects"]).any(|other| other == subject)), "{id:?}");
         let (granted, expected) = (expand_rules(object), expand_rules(reference));

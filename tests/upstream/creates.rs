@@ -1,7 +1,9 @@
-//! Thousands of objects, valid and not, are created as dry runs on both servers.
+//! Sends thousands of valid and invalid dry-run creates, derived from `objects.json`, to both
+//! servers.
 //!
-//! In: `objects.json`; `create_differences.txt`, where they are known to differ. Out: a failure for any other difference of code, object, warnings
-//! or fields at fault, and for a known one that is gone. Never: compares the words of errors, where upstream prints its types in Go.
+//! Status codes, objects, warnings and error causes must match, except for the entries of
+//! `create_differences.txt`. Error messages are not compared, because upstream's contain Go type
+//! names.
 
 use std::collections::BTreeSet;
 
@@ -17,9 +19,9 @@ use crate::{
     variants::{Variant, Variants},
 };
 
-pub const REQUESTS_AT_ONCE: usize = 4;
-/// Lines of a failure.
-const TOLD: usize = 100;
+pub const CONCURRENT_REQUESTS: usize = 4;
+/// The maximum number of differences in a failure message.
+const MAX_REPORTED: usize = 100;
 
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
@@ -32,31 +34,32 @@ pub async fn compare(upstream: &Kubernetes) {
         let mut object = row["object"].clone();
         object["metadata"] = json!({"name": "n"});
         let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
-        // What only the server writes.
+        // Only the server writes the status.
         variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
         let (clients, path) = (&clients, &format!("/{group}/{collection}?dryRun=All&fieldManager=test"));
         let compared = stream::iter(variants).map(async |variant| {
             let create = |client| send(client, Method::POST, path, &variant.object);
             let (upstream, ours) = tokio::join!(create(&clients[0]), create(&clients[1]));
-            lines_of(kind, &variant, &upstream, &ours)
+            describe_differences(kind, &variant, &upstream, &ours)
         });
-        lines.extend(compared.buffered(REQUESTS_AT_ONCE).concat().await);
+        lines.extend(compared.buffered(CONCURRENT_REQUESTS).concat().await);
     }
-    judge(requests, lines, include_str!("create_differences.txt"));
+    assert_known_differences(requests, lines, include_str!("create_differences.txt"));
 }
 
-/// Fails for a difference that is not `known`, and for a known one that is gone.
-pub fn judge(requests: usize, mut lines: Vec<String>, known: &str) {
+/// Asserts that every difference is listed in `known`, and that no entry of `known` is stale.
+pub fn assert_known_differences(requests: usize, mut lines: Vec<String>, known: &str) {
     let known: Vec<&str> = known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    let gone: Vec<_> = known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
+    let stale: Vec<_> = known.iter().filter(|pattern| !lines.iter().any(|line| matches(pattern, line))).collect();
     println!("{requests} objects were sent to both servers; {} differences", lines.len());
     lines.retain(|line| !known.iter().any(|pattern| matches(pattern, line)));
-    assert!(lines.is_empty(), "{} differences are not known:\n{}", lines.len(), lines[..lines.len().min(TOLD)].join("\n"));
-    assert!(gone.is_empty(), "take out of the known differences what differs no more: {gone:#?}");
+    assert!(lines.is_empty(), "{} unexpected differences:\n{}", lines.len(), lines[..lines.len().min(MAX_REPORTED)].join("\n"));
+    assert!(stale.is_empty(), "remove these stale entries from the known differences: {stale:#?}");
 }
 
-/// `object` with one field changed, in every way. `skipped`: ends of paths that are left as they are.
+/// Returns all single-field variants of `object`, except for paths that end with an entry of
+/// `skipped`.
 pub async fn variants(upstream: &Client, objects: &Value, kind: &str, object: &Value, skipped: &Value) -> Vec<Variant> {
     let request = Request::get(format!("/openapi/v3/{}", objects["kinds"][kind]["group"].as_str().unwrap())).body(Vec::new()).unwrap();
     let document: Value = upstream.request(request).await.unwrap();
@@ -65,54 +68,55 @@ pub async fn variants(upstream: &Client, objects: &Value, kind: &str, object: &V
     let skipped = [&objects["skipped"], skipped].into_iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
     let mut variants = Variants { schemas, valid: &objects["valid"], skipped: skipped.collect(), found: Vec::new() };
     variants.visit(schema, object, "", &|object| object);
-    // That would be another kind.
+    // Changing these would select another kind.
     variants.found.retain(|variant| ![".kind", ".apiVersion"].contains(&variant.path.as_str()));
     assert!(variants.found.len() > 10, "{kind} has no fields");
     variants.found
 }
 
-pub struct Answer {
+pub struct ApiResponse {
     pub code: u16,
     pub body: Value,
     warnings: BTreeSet<String>,
 }
 
-pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> Answer {
+pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -> ApiResponse {
     let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, "application/json");
     let (head, body) = client.send(request.body(object.to_string().into_bytes().into()).unwrap()).await.unwrap().into_parts();
     let warnings = head.headers.get_all(header::WARNING).iter().map(|warning| warning.to_str().unwrap().to_owned());
     // Warnings about fields that have no effect here (docs/compat.md) have no upstream counterpart.
     let warnings = warnings.filter(|warning| !warning.contains("piecework ")).collect();
     let mut body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
-    // Who owns which field is not compared: upstream counts zeros that nobody wrote.
+    // Field ownership is not compared, because upstream also records zero values that the client
+    // never sent.
     body["metadata"].as_object_mut().unwrap().remove("managedFields");
-    Answer { code: head.status.as_u16(), body, warnings }
+    ApiResponse { code: head.status.as_u16(), body, warnings }
 }
 
-/// A line for each difference between the answers to a variant of `what`.
-pub fn lines_of(what: &str, variant: &Variant, upstream: &Answer, ours: &Answer) -> Vec<String> {
+/// Returns one line per difference between the two responses to a variant.
+pub fn describe_differences(label: &str, variant: &Variant, upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
     let value: String = variant.value.to_string().chars().take(40).collect();
-    differences(upstream, ours).iter().map(|line| format!("{what}{} = {value} -> {line}", variant.path)).collect()
+    differences(upstream, ours).iter().map(|line| format!("{label}{} = {value} -> {line}", variant.path)).collect()
 }
 
-fn differences(upstream: &Answer, ours: &Answer) -> Vec<String> {
-    let message = |answer: &Answer| difference::shown(answer.body.get("message"));
-    // Refused by name (docs/compat.md).
+fn differences(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
+    let message = |response: &ApiResponse| difference::format_value(response.body.get("message"));
+    // An unsupported field that is rejected deliberately (docs/compat.md).
     if ours.code == 422 && ours.body["message"].as_str().unwrap().contains("piecework ") {
         return Vec::new();
     }
     if upstream.code != ours.code {
         return vec![format!("{} upstream, {} here: {}; {}", upstream.code, ours.code, message(upstream), message(ours))];
     }
-    let compared = |answer: &Answer| {
-        let causes = answer.body["details"]["causes"].as_array().into_iter().flatten();
-        let faults: BTreeSet<String> = causes.map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', "")).collect();
-        if answer.code < 300 { json!({"object": answer.body, "warnings": answer.warnings}) } else { json!({"faults": faults}) }
+    let compared = |response: &ApiResponse| {
+        let causes = response.body["details"]["causes"].as_array().into_iter().flatten();
+        let field_errors: BTreeSet<String> = causes.map(|cause| format!("{} {}", cause["field"], cause["reason"]).replace('"', "")).collect();
+        if response.code < 300 { json!({"object": response.body, "warnings": response.warnings}) } else { json!({"faults": field_errors}) }
     };
-    difference::between(&compared(upstream), &compared(ours))
+    difference::compare(&compared(upstream), &compared(ours))
 }
 
-/// Whether the line has the parts of the pattern, which ` * ` separates, in their order.
+/// Returns whether `line` contains the parts of `pattern`, separated by ` * `, in order.
 fn matches(pattern: &str, line: &str) -> bool {
     pattern.split(" * ").try_fold(line, |rest, part| rest.split_once(part).map(|(_, rest)| rest)).is_some()
 }

@@ -1,7 +1,8 @@
-//! The Jobs of `jobs.json` under upstream's controller and ours, each on upstream's API server and on ours. The test plays the node.
+//! Runs the Jobs of `jobs.json` with every combination of upstream's and our Job controller and API
+//! server. The test acts as the node.
 //!
-//! In: Jobs, and the exit codes of their Pods. Out: a failure where a status or the Pods differ from those of upstream alone. Never: a Job
-//! whose end depends on what is faster; more rights for our controller than `deploy/kubernetes` gives it.
+//! Final statuses and Pods must match those of upstream alone, so no case may depend on timing. On
+//! upstream's server, our controller has only the permissions of `deploy/kubernetes`.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -19,43 +20,43 @@ use crate::{
     kubernetes::{Kubernetes, Process},
 };
 
-const OURS: &str = "piecework.dev/job-controller";
+const CONTROLLER_NAME: &str = "piecework.dev/job-controller";
 const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// Nobody waits before he tries again a Pod that failed so long ago.
+/// A finish time old enough that no backoff applies.
 const LONG_AGO: &str = "2020-01-01T00:00:00Z";
-/// Only so that a Job that never ends says who it is.
-const PATIENCE: Duration = Duration::from_secs(240);
+/// Reports a stuck Job by name instead of hanging.
+const JOB_TIMEOUT: Duration = Duration::from_secs(240);
 
 pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
-    let whole = Server::start_in(&directory.path().join("whole"), &["--no-agent"]);
-    let bare = Server::start_in(&directory.path().join("bare"), &["--no-agent", "--no-controllers"]);
-    let _theirs = Process::component("kube-controller-manager", &bare.kubeconfig(), &["--controllers=job-controller"]);
+    let full_server = Server::start_in(&directory.path().join("whole"), &["--no-agent"]);
+    let api_only_server = Server::start_in(&directory.path().join("bare"), &["--no-agent", "--no-controllers"]);
+    let _upstream_controller = Process::component("kube-controller-manager", &api_only_server.kubeconfig(), &["--controllers=job-controller"]);
     let log = directory.path().join("controllers.log");
-    let _ours = our_controller(upstream, &log);
+    let _our_controller = start_our_controller(upstream, &log);
 
     let cases: BTreeMap<String, Value> = serde_json::from_str(include_str!("jobs.json")).unwrap();
     let run_all = async |side: &str, kubeconfig: &Path, managed_by: Option<&str>| {
         let client = client(kubeconfig).await;
         let runs = cases.iter().map(async |(name, case)| {
-            let outcome = tokio::time::timeout(PATIENCE, run(&client, name, case, managed_by)).await;
-            (name.clone(), outcome.unwrap_or_else(|_| panic!("{name} does not end with {side}")))
+            let outcome = tokio::time::timeout(JOB_TIMEOUT, run(&client, name, case, managed_by)).await;
+            (name.clone(), outcome.unwrap_or_else(|_| panic!("{name} did not finish with {side}")))
         });
         Value::Object(join_all(runs).await.into_iter().collect())
     };
     let reference = run_all("upstream alone", &upstream.kubeconfig(), None).await;
     for (name, case) in &cases {
         let conditions = reference[name]["status"]["conditions"].as_array().unwrap();
-        assert_eq!(conditions.last().unwrap()["reason"], case["reason"], "{name} does not show what it is there for");
+        assert_eq!(conditions.last().unwrap()["reason"], case["reason"], "{name} did not finish for the intended reason");
     }
     upstream.kubectl(&["delete", "jobs", "--all", "--cascade=foreground"]);
     let sides = [
-        ("our controller on upstream's server", upstream.kubeconfig(), Some(OURS)),
-        ("upstream's controller on our server", bare.kubeconfig(), None),
-        ("piecework alone", whole.kubeconfig(), None),
+        ("our controller on upstream's server", upstream.kubeconfig(), Some(CONTROLLER_NAME)),
+        ("upstream's controller on our server", api_only_server.kubeconfig(), None),
+        ("piecework alone", full_server.kubeconfig(), None),
     ];
     join_all(sides.map(async |(side, kubeconfig, managed_by)| {
-        let differences = difference::between(&reference, &run_all(side, &kubeconfig, managed_by).await);
+        let differences = difference::compare(&reference, &run_all(side, &kubeconfig, managed_by).await);
         assert!(differences.is_empty(), "{side}:\n{}", differences.join("\n"));
     }))
     .await;
@@ -63,14 +64,14 @@ pub async fn compare(upstream: &Kubernetes) {
     assert!(!log.contains("WARN") && !log.contains("ERROR"), "{log}");
 }
 
-fn our_controller(upstream: &Kubernetes, log: &Path) -> Process {
+fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
     upstream.kubectl(&["apply", "--kustomize", repository().join("deploy/kubernetes").to_str().unwrap()]);
     let token = upstream.kubectl(&["create", "token", "piecework-controllers", "--namespace=piecework-system"]);
-    let kubeconfig = upstream.access("controllers", json!({"token": token.trim()}));
+    let kubeconfig = upstream.write_kubeconfig("controllers", json!({"token": token.trim()}));
     Process::start(Path::new(PIECEWORK), &["controllers", "--kubeconfig", kubeconfig.to_str().unwrap()], fs::File::create(log).unwrap())
 }
 
-/// Out: the last status, and the Pods as they were made, by index and attempt.
+/// Runs one case. Returns the final status and the created Pods by index and attempt.
 async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>) -> Value {
     let (jobs, pods) = (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client.clone()));
     let mut spec = case["spec"].clone();
@@ -78,29 +79,30 @@ async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>
     spec["template"] = json!({"spec": {"restartPolicy": "Never", "schedulerName": "none", "containers": [{"name": "c", "image": "i:1"}]}});
     let job = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
     let version = jobs.create(&PostParams::default(), &job).await.unwrap().metadata.resource_version.unwrap();
-    let mut changes = jobs.watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &version).await.unwrap().boxed();
-    let mut made = pods.watch(&WatchParams::default().labels(&format!("job-name={name}")), &version).await.unwrap().boxed();
+    let mut job_events = jobs.watch(&WatchParams::default().fields(&format!("metadata.name={name}")), &version).await.unwrap().boxed();
+    let mut pod_events = pods.watch(&WatchParams::default().labels(&format!("job-name={name}")), &version).await.unwrap().boxed();
     let mut attempts: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     loop {
         tokio::select! {
             biased;
-            event = made.try_next() => {
+            event = pod_events.try_next() => {
                 let WatchEvent::Added(pod) = event.unwrap().unwrap() else { continue };
                 let index = pod.metadata.annotations.as_ref().and_then(|all| all.get(INDEX)).map_or("any", String::as_str);
-                let before = attempts.entry(index.to_owned()).or_default();
-                // Without an exit code it runs for ever.
-                if let Some(code) = case["exits"][index][before.len()].as_i64() {
-                    end(&pods, &pod, code).await;
+                let previous = attempts.entry(index.to_owned()).or_default();
+                // A Pod without an exit code keeps running.
+                if let Some(code) = case["exits"][index][previous.len()].as_i64() {
+                    finish_pod(&pods, &pod, code).await;
                 }
-                before.push(without_name(&pod));
+                previous.push(without_name(&pod));
             }
-            event = changes.try_next() => {
+            event = job_events.try_next() => {
                 let WatchEvent::Modified(job) = event.unwrap().unwrap() else { continue };
                 let mut status = json!(job.status);
                 let Some(conditions) = status["conditions"].as_array_mut() else { continue };
                 if conditions.iter().any(|condition| condition["type"] == "Complete" || condition["type"] == "Failed") {
-                    conditions.iter_mut().for_each(without_names_of_pods);
-                    // Which of the two watches tells first is open, so Pods that were never ended are not compared.
+                    conditions.iter_mut().for_each(strip_pod_names);
+                    // The two watches are not ordered, so compare only the Pods that the test
+                    // finished.
                     attempts.iter_mut().for_each(|(index, pods)| pods.truncate(case["exits"][index].as_array().map_or(0, Vec::len)));
                     attempts.retain(|_, pods| !pods.is_empty());
                     return json!({"status": status, "pods": attempts});
@@ -110,8 +112,8 @@ async fn run(client: &Client, name: &str, case: &Value, managed_by: Option<&str>
     }
 }
 
-/// 137 stands for a Pod that was evicted.
-async fn end(pods: &Api<Pod>, pod: &Pod, code: i64) {
+/// Writes a terminal Pod status. Exit code 137 simulates an eviction.
+async fn finish_pod(pods: &Api<Pod>, pod: &Pod, code: i64) {
     let conditions = (code == 137).then(|| json!([{"type": "DisruptionTarget", "status": "True"}]));
     let container = json!({"name": "c", "state": {"terminated": {"exitCode": code, "finishedAt": LONG_AGO}}});
     let phase = if code == 0 { "Succeeded" } else { "Failed" };
@@ -125,7 +127,7 @@ fn without_name(pod: &Pod) -> Value {
     json!(pod)
 }
 
-fn without_names_of_pods(condition: &mut Value) {
+fn strip_pod_names(condition: &mut Value) {
     let words: Vec<&str> = condition["message"].as_str().unwrap().split(' ').filter(|word| !word.starts_with("default/")).collect();
     condition["message"] = words.join(" ").into();
 }

@@ -1,8 +1,5 @@
-//! piecework beside Kubernetes' own programs: the same requests get the same answers, and Jobs end the same, whose server and whose
-//! controller it may be.
-//!
-//! In: what `scripts/kubernetes` has installed. Out: the program's exit code. Never: a difference that is not written down
-//! with its reason.
+//! Differential and interoperability tests against the upstream binaries that `scripts/kubernetes`
+//! installs. Every accepted difference is listed with its reason.
 #![allow(clippy::unwrap_used)]
 
 mod agent;
@@ -38,10 +35,10 @@ use piecework_harness::{Requirement, guard};
 
 fn main() {
     let trials = [
-        trial("the same requests get the same answers", Kubernetes::start, creates::compare),
-        trial("the same changes get the same answers", Kubernetes::without_controllers, updates::compare),
+        trial("create responses match upstream", Kubernetes::start, creates::compare),
+        trial("update responses match upstream", Kubernetes::without_controllers, updates::compare),
         trial("an edited schedule counts from the edit", Kubernetes::without_controllers, cron_job_controller::edit_while_stopped),
-        trial("Jobs end the same with either server and either controller", Kubernetes::start, job_controller::compare),
+        trial("Job outcomes match with either server and either controller", Kubernetes::start, job_controller::compare),
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));

@@ -1,7 +1,8 @@
-//! Stored objects are changed in thousands of ways, allowed and not, as dry runs on both servers.
+//! Sends thousands of valid and invalid dry-run updates of the objects in `stored.json` to both
+//! servers.
 //!
-//! In: `stored.json`; `update_differences.txt`, where they are known to differ. Out: as of `answers`. Never: a controller, which would
-//! change the objects itself.
+//! Responses are compared as in `creates`, with exceptions in `update_differences.txt`. No
+//! controllers run, since they would modify the objects.
 
 use futures::{StreamExt, stream};
 use http::Method;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client,
-    creates::{Answer, REQUESTS_AT_ONCE, judge, lines_of, send, variants},
+    creates::{ApiResponse, CONCURRENT_REQUESTS, assert_known_differences, describe_differences, send, variants},
     fixture::Server,
     kubernetes::Kubernetes,
     variants::Variant,
@@ -20,7 +21,7 @@ pub async fn compare(upstream: &Kubernetes) {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-controllers"]);
     let clients = [client(&upstream.kubeconfig()).await, client(&server.kubeconfig()).await];
-    // There a controller makes it.
+    // Upstream relies on a controller to create this ServiceAccount.
     let account = json!({"metadata": {"name": "default"}});
     assert_eq!(send(&clients[0], Method::POST, "/api/v1/namespaces/default/serviceaccounts", &account).await.code, 201);
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
@@ -28,55 +29,55 @@ pub async fn compare(upstream: &Kubernetes) {
     let (mut lines, mut requests) = (Vec::new(), 0);
     for row in &rows {
         let (name, kind) = (row["name"].as_str().unwrap(), row["kind"].as_str().unwrap());
-        let of_kind = &objects["kinds"][kind];
-        let stored = &[Stored::make(&clients[0], of_kind, row).await, Stored::make(&clients[1], of_kind, row).await];
+        let kind_spec = &objects["kinds"][kind];
+        let stored = &[StoredObject::create(&clients[0], kind_spec, row).await, StoredObject::create(&clients[1], kind_spec, row).await];
         let mut object = stored[0].object.clone();
         object["metadata"].as_object_mut().unwrap().retain(|field, _| !["uid", "creationTimestamp"].contains(&field.as_str()));
         let mut variants = variants(&clients[0], &objects, kind, &object, &row["skipped"]).await;
         variants.retain(|variant| variant.path != ".metadata.resourceVersion");
         requests += variants.len();
         let compared = stream::iter(variants).map(async |variant| {
-            let (upstream, ours) = tokio::join!(stored[0].change(&variant), stored[1].change(&variant));
-            lines_of(name, &variant, &upstream, &ours)
+            let (upstream, ours) = tokio::join!(stored[0].update(&variant), stored[1].update(&variant));
+            describe_differences(name, &variant, &upstream, &ours)
         });
-        lines.extend(compared.buffered(REQUESTS_AT_ONCE).concat().await);
+        lines.extend(compared.buffered(CONCURRENT_REQUESTS).concat().await);
     }
-    judge(requests, lines, include_str!("update_differences.txt"));
+    assert_known_differences(requests, lines, include_str!("update_differences.txt"));
 }
 
 /// An object on one of the servers.
-struct Stored<'a> {
+struct StoredObject<'a> {
     client: &'a Client,
     path: String,
     object: Value,
 }
 
-impl<'a> Stored<'a> {
-    /// Without an object of its own a row has that of its kind.
-    async fn make(client: &'a Client, of_kind: &Value, row: &Value) -> Self {
+impl<'a> StoredObject<'a> {
+    /// Creates the row's object, or the default object of its kind if the row has none.
+    async fn create(client: &'a Client, kind_spec: &Value, row: &Value) -> Self {
         let write = async |method, path: &str, object: &Value| {
-            let answer = send(client, method, path, object).await;
-            assert!(answer.code < 300, "{path}: {}", answer.body);
-            answer.body
+            let response = send(client, method, path, object).await;
+            assert!(response.code < 300, "{path}: {}", response.body);
+            response.body
         };
-        let collection = format!("/{}/{}", of_kind["group"].as_str().unwrap(), of_kind["collection"].as_str().unwrap());
+        let collection = format!("/{}/{}", kind_spec["group"].as_str().unwrap(), kind_spec["collection"].as_str().unwrap());
         let path = format!("{collection}/{}", row["name"].as_str().unwrap());
-        let mut object = row.get("object").unwrap_or(&of_kind["object"]).clone();
+        let mut object = row.get("object").unwrap_or(&kind_spec["object"]).clone();
         object["metadata"] = json!({"name": row["name"]});
         object = write(Method::POST, &collection, &object).await;
         if let Some(status) = row.get("status") {
             object["status"] = status.clone();
             object = write(Method::PUT, &format!("{path}/status"), &object).await;
         }
-        Stored { client, path, object }
+        StoredObject { client, path, object }
     }
 
-    async fn change(&self, variant: &Variant) -> Answer {
+    async fn update(&self, variant: &Variant) -> ApiResponse {
         let mut object = variant.object.clone();
         if object["metadata"].is_object() {
             object["metadata"]["resourceVersion"] = self.object["metadata"]["resourceVersion"].clone();
         }
-        let part = if variant.path.starts_with(".status") { "/status" } else { "" };
-        send(self.client, Method::PUT, &format!("{}{part}?dryRun=All", self.path), &object).await
+        let subresource = if variant.path.starts_with(".status") { "/status" } else { "" };
+        send(self.client, Method::PUT, &format!("{}{subresource}?dryRun=All", self.path), &object).await
     }
 }

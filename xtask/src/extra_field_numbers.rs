@@ -1,9 +1,8 @@
-//! Protobuf field numbers that crate k8s-pb does not have yet.
-//!
-//! In: nothing. Out: facts of the API's wire format, by definition and field. Never: a row that the crate has caught up with.
+//! Protobuf field numbers that the k8s-pb crate does not have yet. Remove an entry once the crate
+//! has it.
 
 /// (definition, field, number).
-pub const NEWER: &[(&str, &str, u32)] = &[
+pub const EXTRA_FIELD_NUMBERS: &[(&str, &str, u32)] = &[
     ("io.k8s.api.authentication.v1.TokenRequestSpec", "attestations", 5),
     ("io.k8s.api.batch.v1.JobSchedulingConfiguration", "disruptionMode", 3),
     ("io.k8s.api.batch.v1.JobSchedulingConfiguration", "resourceClaims", 4),

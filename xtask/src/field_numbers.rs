@@ -1,7 +1,7 @@
-//! Protobuf field numbers from the source of crate k8s-pb.
+//! Extracts protobuf field numbers from the source of the k8s-pb crate.
 //!
-//! In: its `src` directory. Out: messages by their lower-cased API definition name, each with its fields (name, number, what the value is).
-//! Never: a parser of Rust. It reads only the names of structs, the `#[prost(…)]` attributes and the field lines below them.
+//! This is a line scanner, not a Rust parser. It reads only struct names, `#[prost(…)]` attributes
+//! and the fields that follow them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,25 +11,31 @@ use anyhow::{Context, Result, bail};
 /// One field of a message.
 #[derive(Debug, Clone)]
 pub struct WireField {
-    /// Lower-cased letters and digits of the name: the form in which JSON names are compared.
-    pub plain_name: String,
+    /// The field name as returned by [`normalize`].
+    pub normalized_name: String,
     pub number: u32,
-    /// The message that the field (or its elements, or its map values) consists of.
+    /// The message type of the field, its elements or its map values.
     pub message: Option<String>,
 }
 
+/// Message fields by lower-cased API definition name.
 pub type Messages = BTreeMap<String, Vec<WireField>>;
 
-/// Only lower-cased letters and digits: `pod_i_p` and `podIP` compare equal.
-pub fn plain(name: &str) -> String {
+/// Keeps only letters and digits, lower-cased, so that `pod_i_p` and `podIP` compare equal.
+pub fn normalize(name: &str) -> String {
     name.chars().filter(char::is_ascii_alphanumeric).map(|c| c.to_ascii_lowercase()).collect()
 }
 
+/// Reads all messages under the crate's `src` directory.
+///
+/// # Errors
+///
+/// Fails if a file cannot be read or parsed, or if no message is found.
 pub fn read(source: &Path) -> Result<Messages> {
     let mut messages = Messages::new();
     walk(source, &mut Vec::new(), &mut messages)?;
     if messages.is_empty() {
-        bail!("no messages below {}", source.display());
+        bail!("no messages found in {}", source.display());
     }
     Ok(messages)
 }
@@ -63,11 +69,11 @@ fn parse(text: &str, module: &[String], messages: &mut Messages) -> Result<()> {
         } else if let Some(start) = line.strip_prefix("#[prost(") {
             let mut attribute = start.to_owned();
             while !attribute.ends_with(")]") {
-                attribute.push_str(lines.next().context("an attribute that does not end")?);
+                attribute.push_str(lines.next().context("unterminated attribute")?);
             }
             let mut field = lines.next().context("an attribute without a field")?.to_owned();
             while !field.ends_with(',') || field.matches('<').count() != field.matches('>').count() {
-                field.push_str(lines.next().context("a field that does not end")?);
+                field.push_str(lines.next().context("unterminated field")?);
             }
             let message = current.as_ref().context("a field outside of a struct")?;
             let parsed = wire_field(&attribute, &field, module)?;
@@ -84,10 +90,10 @@ fn wire_field(attribute: &str, field: &str, module: &[String]) -> Result<WireFie
         let innermost = value_type.split(['<', '>', ',', ' ']).rfind(|part| !part.is_empty()).unwrap_or_default();
         resolve(module, innermost)
     });
-    Ok(WireField { plain_name: plain(name.trim_start_matches("r#")), number: number.parse()?, message })
+    Ok(WireField { normalized_name: normalize(name.trim_start_matches("r#")), number: number.parse()?, message })
 }
 
-/// A Rust path relative to `module` as a definition name.
+/// Converts a Rust path relative to `module` into a definition name.
 fn resolve(module: &[String], path: &str) -> String {
     let mut base = module.to_vec();
     let mut segments = path.split("::").peekable();
@@ -130,11 +136,11 @@ pub struct HttpProbe {
 "#;
 
     #[test]
-    fn attributes_and_paths_are_read() {
+    fn parses_attributes_and_paths() {
         let mut messages = Messages::new();
         parse(SOURCE, &["api".into(), "core".into(), "v1".into()], &mut messages).unwrap();
         let fields: Vec<(String, u32, Option<String>)> =
-            messages["io.k8s.api.core.v1.httpprobe"].iter().map(|f| (f.plain_name.clone(), f.number, f.message.clone())).collect();
+            messages["io.k8s.api.core.v1.httpprobe"].iter().map(|f| (f.normalized_name.clone(), f.number, f.message.clone())).collect();
         assert_eq!(
             fields,
             [

@@ -1,8 +1,7 @@
-//! `cargo xtask fuzz`: hostile input for a decoder, for as long as one likes.
+//! `cargo xtask fuzz`: runs fuzz targets on mutated inputs for a given time.
 //!
-//! In: targets, seconds, or one input's number or file. Out: inputs per second, the worst memory and the slowest input of each; a broken
-//! promise with the command that shows it again, its input in `target/fuzz`. Never: a verdict that the same number would not give again,
-//! but for that on time.
+//! Prints each target's throughput, peak memory and slowest input. A failing input is saved in
+//! `target/fuzz`, and the command that reproduces it is printed.
 
 use std::{
     fs,
@@ -14,35 +13,35 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use piecework_fuzzing::{Target, campaign, mutation, target, targets};
 
-/// An input that takes more processor time, in milliseconds, is kept and told: at this size it means work that grows with the square of the
-/// input.
+/// An input that takes more CPU time than this fails. At these input sizes it indicates quadratic
+/// behaviour.
 const SLOW_MILLISECONDS: u128 = 2000;
-/// Broken promises of one target after which it is not run further.
-const ENOUGH_BROKEN: usize = 10;
+/// A target is stopped after this many failures.
+const MAX_FAILURES: usize = 10;
 
 #[derive(Args)]
 pub struct Options {
-    /// A decoder; may be given again [default: all].
-    #[arg(long = "target", value_name = "NAME", value_parser = named)]
+    /// Fuzz target to run; can be repeated [default: all].
+    #[arg(long = "target", value_name = "NAME", value_parser = parse_target)]
     targets: Vec<Target>,
-    /// How long each decoder gets input.
+    /// Time to spend on each target.
     #[arg(long, value_name = "N", default_value_t = 10)]
     seconds: u64,
-    /// Number of the first input.
+    /// Seed of the first input.
     #[arg(long, value_name = "SEED", default_value_t = 0)]
     first: u64,
-    /// Only the input of this number, with everything that it says.
+    /// Run only the input with this seed, with full output.
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
-    /// Only this input.
+    /// Run only the input in this file.
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
 }
 
-fn named(name: &str) -> Result<Target, String> {
+fn parse_target(name: &str) -> Result<Target, String> {
     target(name).ok_or_else(|| {
         let names: Vec<&str> = targets().iter().map(|target| target.name).collect();
-        format!("it is one of {}", names.join(", "))
+        format!("expected one of {}", names.join(", "))
     })
 }
 
@@ -51,83 +50,83 @@ pub fn main(mut options: Options) -> Result<()> {
         options.targets = targets();
     }
     if options.seed.is_some() || options.input.is_some() {
-        return one(&options);
+        return run_single_input(&options);
     }
-    // A promise that breaks is told below.
+    // Panics are caught and reported by `run`.
     std::panic::set_hook(Box::new(|_| {}));
-    let mut broken = 0;
+    let mut failures = 0;
     println!("{:<24} {:>12} {:>10} {:>12} {:>16}", "target", "inputs", "inputs/s", "worst bytes", "slowest");
     for target in &options.targets {
-        broken += run(target, options.first, options.seconds)?;
+        failures += run(target, options.first, options.seconds)?;
     }
-    if broken > 0 {
-        bail!("{broken} promises broken");
+    if failures > 0 {
+        bail!("{failures} inputs failed");
     }
     Ok(())
 }
 
-/// One input, with everything that it says.
-fn one(options: &Options) -> Result<()> {
+/// Runs one input with full output.
+fn run_single_input(options: &Options) -> Result<()> {
     for target in &options.targets {
         let input = match (&options.input, options.seed) {
             (Some(file), _) => fs::read(file).with_context(|| format!("reading {}", file.display()))?,
             (None, seed) => mutation::Mutator::new(*target).input(seed.unwrap_or_default()),
         };
         println!("{}: {} bytes: {}", target.name, input.len(), String::from_utf8_lossy(&input[..input.len().min(2000)]));
-        let (peak, milliseconds) = timed(target, &input);
+        let (peak, milliseconds) = check_timed(target, &input);
         println!("{} bytes of memory, {milliseconds} ms", peak.map_err(anyhow::Error::msg)?);
     }
     Ok(())
 }
 
-/// The outcome, and the processor time in milliseconds: others may use the machine.
-fn timed(target: &Target, input: &[u8]) -> (Result<usize, String>, u128) {
-    let before = processor_nanoseconds();
+/// Returns the outcome and the CPU time in milliseconds. Wall time would depend on the host's load.
+fn check_timed(target: &Target, input: &[u8]) -> (Result<usize, String>, u128) {
+    let before = cpu_nanoseconds();
     let outcome = campaign::check(target, input);
-    (outcome, processor_nanoseconds().saturating_sub(before) / 1_000_000)
+    (outcome, cpu_nanoseconds().saturating_sub(before) / 1_000_000)
 }
 
-/// What this thread has had of the processor (proc(5), schedstat).
-fn processor_nanoseconds() -> u128 {
+/// Returns this thread's CPU time (see schedstat in proc(5)).
+fn cpu_nanoseconds() -> u128 {
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split_whitespace().next().and_then(|number| number.parse().ok()).unwrap_or_default()
 }
 
-/// Out: how many promises were broken.
+/// Fuzzes one target and returns the number of failures.
 fn run(target: &Target, first: u64, seconds: u64) -> Result<usize> {
     let mutator = mutation::Mutator::new(*target);
-    #[allow(clippy::disallowed_methods)] // So is a campaign.
-    let began = Instant::now();
-    let (mut broken, mut worst, mut slowest, mut number) = (0, 0, (0, first), first);
-    while began.elapsed().as_secs() < seconds && broken < ENOUGH_BROKEN {
+    #[allow(clippy::disallowed_methods)] // The time budget is in real time.
+    let start = Instant::now();
+    let (mut failures, mut peak_bytes, mut slowest, mut number) = (0, 0, (0, first), first);
+    while start.elapsed().as_secs() < seconds && failures < MAX_FAILURES {
         let input = mutator.input(number);
-        let (outcome, milliseconds) = timed(target, &input);
-        let why = match outcome {
-            Err(why) => Some(why),
+        let (outcome, milliseconds) = check_timed(target, &input);
+        let failure = match outcome {
+            Err(failure) => Some(failure),
             Ok(_) if milliseconds > SLOW_MILLISECONDS => {
                 Some(format!("{}: {} bytes of input took {milliseconds} ms", target.name, input.len()))
             }
             Ok(peak) => {
-                worst = worst.max(peak);
+                peak_bytes = peak_bytes.max(peak);
                 slowest = slowest.max((milliseconds, number));
                 None
             }
         };
-        if let Some(why) = why {
-            broken += 1;
-            let brief: String = why.chars().take(2000).collect();
+        if let Some(failure) = failure {
+            failures += 1;
+            let brief: String = failure.chars().take(2000).collect();
             println!("{brief}\n  cargo xtask fuzz --target {} --seed {number}", target.name);
-            keep(target, number, &input)?;
+            save_input(target, number, &input)?;
         }
         number += 1;
     }
     let inputs = number - first;
-    let rate = inputs as f64 / began.elapsed().as_secs_f64();
-    println!("{:<24} {inputs:>12} {rate:>10.0} {worst:>12} {:>6} ms {:>6}", target.name, slowest.0, format!("#{}", slowest.1));
-    Ok(broken)
+    let rate = inputs as f64 / start.elapsed().as_secs_f64();
+    println!("{:<24} {inputs:>12} {rate:>10.0} {peak_bytes:>12} {:>6} ms {:>6}", target.name, slowest.0, format!("#{}", slowest.1));
+    Ok(failures)
 }
 
-fn keep(target: &Target, number: u64, input: &[u8]) -> Result<()> {
+fn save_input(target: &Target, number: u64, input: &[u8]) -> Result<()> {
     let directory = Path::new("target/fuzz");
     fs::create_dir_all(directory)?;
     let path = directory.join(format!("{}-{number}", target.name));

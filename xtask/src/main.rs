@@ -1,6 +1,4 @@
-//! Development commands of the project.
-//!
-//! In: a subcommand with its arguments. Out: files in the checkout, or a report. Never: a part of the shipped binary, or a step of a build.
+//! Development commands (`cargo xtask`). They are not part of the shipped binary or its build.
 
 mod crash;
 mod extra_field_numbers;
@@ -17,23 +15,23 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use clap::Parser;
 
-/// So that `fuzz` sees what each input takes.
+/// Lets `fuzz` measure the memory used by each input.
 #[global_allocator]
-static ALLOCATOR: piecework_fuzzing::memory::Counting = piecework_fuzzing::memory::Counting;
+static ALLOCATOR: piecework_fuzzing::memory::CountingAllocator = piecework_fuzzing::memory::CountingAllocator;
 
 /// Development commands of piecework.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Command {
-    /// Kill a real server with real containers again and again.
+    /// Repeatedly kill a server with real containers and verify its recovery.
     Crash(crash::CrashOptions),
-    /// Keep a real server with real containers busy for long.
+    /// Run a server under sustained load and check for resource growth.
     Soak(crash::SoakOptions),
-    /// Give hostile input to decoders.
+    /// Fuzz the decoders of untrusted input.
     Fuzz(fuzz::Options),
     /// Run many seeds of the simulation.
     Sim(sim::Options),
-    /// Break one rule of crates/reconcile after the other: a test must fail.
+    /// Mutate rules in crates/reconcile one at a time and check that a test fails.
     Mutants,
     /// Regenerate the etcd and CRI message types from their .proto files.
     Protos,
@@ -54,11 +52,11 @@ fn main() -> Result<()> {
         Command::Sim(options) => sim::main(options),
         Command::Mutants => mutants::main(),
         Command::Protos => protos::main(),
-        Command::Schema { definitions, numbers } => schema(definitions, numbers),
+        Command::Schema { definitions, numbers } => generate_schema(definitions, numbers),
     }
 }
 
-fn schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
+fn generate_schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
     let text = std::fs::read_to_string(&definitions).with_context(|| format!("reading {}", definitions.display()))?;
     let document: serde_json::Value = serde_json::from_str(&text).context("parsing the definitions")?;
     let messages = field_numbers::read(&numbers)?;

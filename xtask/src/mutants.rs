@@ -14,14 +14,14 @@ use anyhow::{Context, Result, ensure};
 
 struct Rule {
     name: &'static str,
-    /// Below `crates/reconcile/src`.
+    /// Relative to `crates/reconcile/src`.
     file: &'static str,
-    text: &'static str,
-    broken: &'static str,
+    pattern: &'static str,
+    replacement: &'static str,
 }
 
-const fn rule(name: &'static str, file: &'static str, text: &'static str, broken: &'static str) -> Rule {
-    Rule { name, file, text, broken }
+const fn rule(name: &'static str, file: &'static str, pattern: &'static str, replacement: &'static str) -> Rule {
+    Rule { name, file, pattern, replacement }
 }
 
 /// Section numbers are those of the specification that the code cites.
@@ -29,25 +29,25 @@ const RULES: [Rule; 26] = [
     rule("4.7.2 delays are 10, 20, 40 s", "job/backoff.rs", "1 << (failures - 1).min(20)", "1 << failures.min(20)"),
     rule("4.6.4 fails above the limit, not at it", "job/outcome.rs", "if failed > limit ||", "if failed >= limit ||"),
     rule("4.10 at most 500 uncounted", "job/count.rs", "UNCOUNTED_LIMIT: usize = 500", "UNCOUNTED_LIMIT: usize = 5000"),
-    rule("4.10 a UID is noted once", "job/count.rs", "if held.contains(uid) {", "if held.contains(\"\") {"),
-    rule("3.3 the end waits for terminating Pods", "job/sync.rs", "&& self.live.terminating == 0 &&", "&&"),
+    rule("4.10 a UID is recorded once", "job/count.rs", "if held.contains(uid) {", "if held.contains(\"\") {"),
+    rule("3.3 the terminal condition waits for terminating Pods", "job/sync.rs", "&& self.live.terminating == 0 &&", "&&"),
     rule("4.9.3 Ignore does not count", "job/failure_policy.rs", "return Verdict::Ignore,", "return Verdict::Count,"),
     rule("4.9.3 NotIn skips exit code 0", "job/failure_policy.rs", "\"NotIn\" => *code != 0 &&", "\"NotIn\" =>"),
     rule(
-        "4.9.2 limit + 1 tries of an index",
+        "4.9.2 limit + 1 attempts per index",
         "job/per_index.rs",
         "Failures::of(pod).counted >= limit",
         "Failures::of(pod).counted > limit",
     ),
-    rule("4.9.4 as many as the rule asks for", "job/success_policy.rs", ".common(&listed) >= wanted", ".common(&listed) > wanted"),
-    rule("4.3 how a Job ends is noted before its Pods are stopped", "job/sync.rs", "!seen.active.is_empty()", "seen.active.is_empty()"),
-    rule("4.11 a suspension gives no tries back", "job/creation.rs", ".or_else(|| before.get(index).copied())", ""),
-    rule("8 owners in a circle do not wait for each other", "gc.rs", "dependents.iter().all(stays)", "!dependents.is_empty()"),
+    rule("4.9.4 reaching succeededCount is enough", "job/success_policy.rs", ".common(&listed) >= wanted", ".common(&listed) > wanted"),
+    rule("4.3 a Job's outcome is recorded before its Pods are stopped", "job/sync.rs", "!seen.active.is_empty()", "seen.active.is_empty()"),
+    rule("4.11 suspension does not reset failure counts", "job/creation.rs", ".or_else(|| before.get(index).copied())", ""),
+    rule("8 owners in a cycle do not wait for each other", "gc.rs", "dependents.iter().all(stays)", "!dependents.is_empty()"),
     rule("4.11 suspension clears startTime", "job/suspend.rs", "status.start_time = None;", ""),
-    rule("4.8.2 a work queue starts none after a success", "job/scaling.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
+    rule("4.8.2 a work queue starts no Pods after a success", "job/scaling.rs", "None if succeeded > 0 =>", "None if succeeded > 1 =>"),
     rule("4.6.5 no deadline while suspended", "job/outcome.rs", ".filter(|_| !suspend::suspended(spec))?", "?"),
     rule(
-        "4.9.5 terminating Pods hold their places",
+        "4.9.5 terminating Pods count toward parallelism",
         "job/scaling.rs",
         "{ situation.terminating } else",
         "{ &situation.terminating[..0] } else",
@@ -74,8 +74,8 @@ const SOURCES: &str = "crates/reconcile/src";
 impl Rule {
     /// Returns `source` with this rule broken.
     fn mutate(&self, source: &str) -> Result<String> {
-        ensure!(source.matches(self.text).count() == 1, "{}: expected exactly one {:?}; update the rule", self.file, self.text);
-        Ok(source.replace(self.text, self.broken))
+        ensure!(source.matches(self.pattern).count() == 1, "{}: expected exactly one {:?}; update the rule", self.file, self.pattern);
+        Ok(source.replace(self.pattern, self.replacement))
     }
 }
 

@@ -1,19 +1,19 @@
-//! From the published definitions to the two data files of crate `api`.
+//! Generates the two schema files of the `api` crate from the published API definitions.
 //!
-//! In: all definitions and the protobuf messages. Out: the definitions reachable from the kinds below, one line each, in alphabetical order
-//! (so that a diff shows what changed), and their descriptions apart, because only OpenAPI needs those. Never: other bytes for the same
-//! input.
+//! Only definitions reachable from [`ROOTS`] are kept. The output is deterministic, with one
+//! definition per line in alphabetical order for readable diffs. Descriptions go in a separate file
+//! because only OpenAPI needs them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use crate::extra_field_numbers::NEWER;
-use crate::field_numbers::{Messages, plain};
+use crate::extra_field_numbers::EXTRA_FIELD_NUMBERS;
+use crate::field_numbers::{Messages, normalize};
 use crate::zero_values::zero_is_absent;
 
-/// (definition prefix, kinds): what a Jobs control plane serves now or soon. Lists of them are taken where they exist.
+/// The kinds to include, by definition prefix. Their list kinds are included where they exist.
 const ROOTS: &[(&str, &[&str])] = &[
     (
         "io.k8s.api.core.v1.",
@@ -56,7 +56,7 @@ const ROOTS: &[(&str, &[&str])] = &[
 ];
 
 /// Definitions that are values on the wire rather than messages with fields of their own.
-const VALUES: &[(&str, &str)] = &[
+const SCALAR_TYPES: &[(&str, &str)] = &[
     ("io.k8s.apimachinery.pkg.api.resource.Quantity", "quantity"),
     ("io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1", "any"),
     ("io.k8s.apimachinery.pkg.apis.meta.v1.MicroTime", "microtime"),
@@ -65,16 +65,22 @@ const VALUES: &[(&str, &str)] = &[
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "int-or-string"),
 ];
 
+/// The contents of the generated files, and statistics.
 pub struct Output {
     pub structure: String,
     pub descriptions: String,
     pub definitions: usize,
-    /// `Definition.field` for each field that the protobuf messages do not know.
+    /// `Definition.field` for each field without a protobuf number.
     pub without_number: Vec<String>,
 }
 
+/// Generates the contents of both files.
+///
+/// # Errors
+///
+/// Fails if a root definition is missing or a field has an unsupported type.
 pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
-    let names = reachable(definitions)?;
+    let names = reachable_definitions(definitions)?;
     let groups: BTreeSet<String> = ROOTS
         .iter()
         .flat_map(|(prefix, kinds)| kinds.iter().map(move |k| format!("{prefix}{k}")))
@@ -90,23 +96,23 @@ pub fn run(definitions: &Value, messages: &Messages) -> Result<Output> {
     let mut described = Map::new();
     for name in &names {
         let source = &definitions[name.as_str()];
-        let mut number = |text: &Value| {
+        let mut intern = |text: &Value| {
             let text = text.as_str().unwrap_or_default().to_owned();
             *text_index.entry(text.clone()).or_insert_with(|| {
                 texts.push(text);
                 texts.len() - 1
             })
         };
-        let own = number(&source["description"]);
+        let description_index = intern(&source["description"]);
         let mut fields = Map::new();
         for (field, property) in sorted(&source["properties"]) {
-            fields.insert(field.clone(), json!(number(&property["description"])));
+            fields.insert(field.clone(), json!(intern(&property["description"])));
         }
-        described.insert(name.clone(), json!([own, fields]));
-        if VALUES.iter().any(|(value, _)| value == name) {
+        described.insert(name.clone(), json!([description_index, fields]));
+        if SCALAR_TYPES.iter().any(|(value, _)| value == name) {
             continue;
         }
-        let definition = definition(name, source, messages, &groups, &mut without_number)?;
+        let definition = convert_definition(name, source, messages, &groups, &mut without_number)?;
         structure.push(format!("{}:{}", json!(name), definition));
     }
     let rows: Vec<String> = described.iter().map(|(name, row)| format!("{}:{row}", json!(name))).collect();
@@ -132,9 +138,9 @@ fn group_versions(definition: &Value) -> Vec<String> {
         .collect()
 }
 
-fn reachable(definitions: &Value) -> Result<BTreeSet<String>> {
+fn reachable_definitions(definitions: &Value) -> Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
-    let mut open: Vec<String> = Vec::new();
+    let mut pending: Vec<String> = Vec::new();
     for (prefix, kinds) in ROOTS {
         for kind in *kinds {
             let name = format!("{prefix}{kind}");
@@ -142,18 +148,18 @@ fn reachable(definitions: &Value) -> Result<BTreeSet<String>> {
                 bail!("no definition {name}");
             }
             if !definitions[format!("{name}List").as_str()].is_null() {
-                open.push(format!("{name}List"));
+                pending.push(format!("{name}List"));
             }
-            open.push(name);
+            pending.push(name);
         }
     }
-    while let Some(name) = open.pop() {
+    while let Some(name) = pending.pop() {
         if !found.insert(name.clone()) {
             continue;
         }
         let mut visit = |value: &Value| {
             if let Some(reference) = value["$ref"].as_str() {
-                open.push(reference.trim_start_matches("#/$defs/").to_owned());
+                pending.push(reference.trim_start_matches("#/$defs/").to_owned());
             }
         };
         for property in sorted(&definitions[name.as_str()]["properties"]).values() {
@@ -165,7 +171,7 @@ fn reachable(definitions: &Value) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-fn definition(
+fn convert_definition(
     name: &str,
     source: &Value,
     messages: &Messages,
@@ -191,7 +197,7 @@ fn definition(
         ];
         copy_extensions(property, &extensions, &mut row);
         let mut visited = Vec::new();
-        match number_path(name, field, messages, &mut visited).or_else(|| newer(name, field)) {
+        match number_path(name, field, messages, &mut visited).or_else(|| extra_field_number(name, field)) {
             Some((path, message)) => {
                 row.insert("number".into(), json!(path));
                 // A list as a map value needs a message around it on the wire.
@@ -223,7 +229,8 @@ fn definition(
     Ok(Value::Object(row))
 }
 
-/// `extensions`: (name in the data file, name in the source).
+/// Copies the extensions that are present. Each pair is (name in the data file, name in the
+/// source).
 fn copy_extensions(source: &Value, extensions: &[(&str, &str)], row: &mut Map<String, Value>) {
     for (key, extension) in extensions {
         if !source[*extension].is_null() {
@@ -232,11 +239,11 @@ fn copy_extensions(source: &Value, extensions: &[(&str, &str)], row: &mut Map<St
     }
 }
 
-/// The type in the notation of the data file: a scalar, `#Definition`, `[]` before the element type, `{}` before the value type.
+/// Returns a type in the data file's notation: a scalar, `#Definition`, `[]ELEMENT` or `{}VALUE`.
 fn type_name(property: &Value) -> Result<String> {
     if let Some(reference) = property["$ref"].as_str() {
         let name = reference.trim_start_matches("#/$defs/");
-        return Ok(VALUES.iter().find(|(value, _)| *value == name).map_or_else(|| format!("#{name}"), |(_, kind)| (*kind).to_owned()));
+        return Ok(SCALAR_TYPES.iter().find(|(value, _)| *value == name).map_or_else(|| format!("#{name}"), |(_, kind)| (*kind).to_owned()));
     }
     let plain_type = property["type"].as_str().or_else(|| property["type"][0].as_str()).context("no type")?;
     Ok(match (plain_type, property["format"].as_str()) {
@@ -249,12 +256,12 @@ fn type_name(property: &Value) -> Result<String> {
         ("object", None) if property["additionalProperties"].is_object() => {
             format!("{{}}{}", type_name(&property["additionalProperties"])?)
         }
-        other => bail!("a type that is not known: {other:?}"),
+        other => bail!("unsupported type: {other:?}"),
     })
 }
 
-/// The numbers that lead to a field: one, or more when the JSON form flattens a message that the protobuf form nests
-/// (`Volume.volumeSource`).
+/// Returns the field numbers that lead to a field. There are several if JSON flattens a nested
+/// message, such as `Volume.volumeSource`.
 fn number_path(message: &str, field: &str, messages: &Messages, visited: &mut Vec<String>) -> Option<(Vec<u32>, Option<String>)> {
     let message = &message.to_ascii_lowercase();
     if visited.contains(message) {
@@ -262,11 +269,11 @@ fn number_path(message: &str, field: &str, messages: &Messages, visited: &mut Ve
     }
     visited.push(message.clone());
     let fields = messages.get(message)?;
-    let wanted = plain(field);
-    if let Some(found) = fields.iter().find(|f| f.plain_name == wanted) {
+    let normalized = normalize(field);
+    if let Some(found) = fields.iter().find(|f| f.normalized_name == normalized) {
         return Some((vec![found.number], found.message.clone()));
     }
-    for nested in fields.iter().filter(|f| FLATTENED.contains(&f.plain_name.as_str())) {
+    for nested in fields.iter().filter(|f| FLATTENED.contains(&f.normalized_name.as_str())) {
         let inner = nested.message.as_ref()?;
         if let Some((mut path, value)) = number_path(inner, field, messages, visited) {
             path.insert(0, nested.number);
@@ -276,13 +283,13 @@ fn number_path(message: &str, field: &str, messages: &Messages, visited: &mut Ve
     None
 }
 
-fn newer(definition: &str, field: &str) -> Option<(Vec<u32>, Option<String>)> {
-    let found = NEWER.iter().find(|row| (row.0, row.1) == (definition, field));
-    // That there is a message matters only for lists as map values, which always have one around them.
+fn extra_field_number(definition: &str, field: &str) -> Option<(Vec<u32>, Option<String>)> {
+    let found = EXTRA_FIELD_NUMBERS.iter().find(|row| (row.0, row.1) == (definition, field));
+    // The message only matters for lists used as map values, which are always wrapped in one.
     found.map(|row| (vec![row.2], Some(String::new())))
 }
 
-/// Nested messages whose fields the JSON form shows in the parent (names in the form of `field_numbers::plain`).
+/// Nested messages that JSON inlines into their parent, named as by `field_numbers::normalize`.
 const FLATTENED: &[&str] = &["volumesource", "persistentvolumesource", "handler", "ephemeralcontainercommon", "localobjectreference"];
 
 #[cfg(test)]
@@ -292,7 +299,7 @@ mod tests {
     use crate::field_numbers::WireField;
 
     #[test]
-    fn types_in_the_notation_of_the_data_file() {
+    fn formats_type_names() {
         let rows = [
             (json!({"type": ["string", "null"]}), "string"),
             (json!({"type": "string", "format": "byte"}), "bytes"),
@@ -309,7 +316,7 @@ mod tests {
     #[test]
     fn a_field_of_a_flattened_message_has_a_path() {
         let field =
-            |name: &str, number, message: Option<&str>| WireField { plain_name: name.into(), number, message: message.map(Into::into) };
+            |name: &str, number, message: Option<&str>| WireField { normalized_name: name.into(), number, message: message.map(Into::into) };
         let messages = Messages::from([
             ("io.k8s.volume".to_owned(), vec![field("name", 1, None), field("volumesource", 2, Some("io.k8s.volumesource"))]),
             ("io.k8s.volumesource".to_owned(), vec![field("emptydir", 7, Some("io.k8s.emptydir"))]),

@@ -1,29 +1,28 @@
-//! `cargo xtask sim`: many seeds of the simulation, and the story of those that fail.
+//! `cargo xtask sim`: runs many simulation seeds.
 //!
-//! In: how many seeds, from which on. Out: seeds per second, faults by kind, and for a failure its seed, law, last events and a shrunk list
-//! of faults.
-//! Never: a verdict that one seed run again would not give.
+//! Prints the throughput and fault counts. For a failure it prints the seed, the violated
+//! invariant, a shrunk list of faults and the last events.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use anyhow::Result;
 use clap::Args;
-use piecework_sim::{Report, faults::Kind, fixture::Fixture, search};
+use piecework_sim::{Report, faults::FaultKind, fixture::Fixture, search};
 
-/// Lines of a failing run that are printed.
+/// The number of journal lines printed for a failure.
 const LAST_EVENTS: usize = 60;
-/// Failures that are told in full; of the others, seed and law.
-const TOLD: usize = 5;
+/// The number of failures reported in detail. The rest show only the seed and the violation.
+const MAX_DETAILED_FAILURES: usize = 5;
 
 #[derive(Args)]
 pub struct Options {
-    /// How many.
+    /// Number of seeds to run.
     #[arg(long, value_name = "N", default_value_t = 1)]
     seeds: u64,
-    /// The first of them [default: the kept seeds, then 1].
+    /// First seed [default: the regression seeds, then 1].
     #[arg(long = "seed", value_name = "SEED")]
     first: Option<u64>,
-    /// Print everything that happened, and shrink nothing.
+    /// Print the full journal and do not shrink failures.
     #[arg(long)]
     journal: bool,
 }
@@ -34,7 +33,7 @@ struct Totals {
     jobs: usize,
     pods: usize,
     requests: u64,
-    faults: BTreeMap<Kind, usize>,
+    faults: BTreeMap<FaultKind, usize>,
     failed: Vec<Report>,
 }
 
@@ -44,11 +43,11 @@ pub fn main(options: Options) -> Result<()> {
     }
     let fixture = Arc::new(Fixture::new().map_err(anyhow::Error::msg)?);
     let first = options.first.unwrap_or(1);
-    // The kept seeds go first, unless one seed is asked for.
-    let kept = if options.first.is_none() { search::kept_seeds() } else { Vec::new() };
-    let seeds: Vec<u64> = kept.into_iter().chain(first..first + options.seeds).collect();
-    #[allow(clippy::disallowed_methods)] // Seeds per second are real time.
-    let began = Instant::now();
+    // Run the regression seeds first, unless `--seed` is given.
+    let regression = if options.first.is_none() { search::regression_seeds() } else { Vec::new() };
+    let seeds: Vec<u64> = regression.into_iter().chain(first..first + options.seeds).collect();
+    #[allow(clippy::disallowed_methods)] // Throughput is measured in real time.
+    let start = Instant::now();
     let mut totals = Totals::default();
     search::simulate_all(&fixture, &seeds, |report| {
         if options.journal {
@@ -56,8 +55,8 @@ pub fn main(options: Options) -> Result<()> {
         }
         totals.add(report);
     });
-    let seconds = began.elapsed().as_secs_f64();
-    tell(&totals, seconds);
+    let seconds = start.elapsed().as_secs_f64();
+    print_totals(&totals, seconds);
     if totals.failed.is_empty() {
         return Ok(());
     }
@@ -66,14 +65,14 @@ pub fn main(options: Options) -> Result<()> {
     let count = failed.len();
     for (number, report) in failed.into_iter().enumerate() {
         if let Some(violation) = &report.violation {
-            println!("\nseed {}: {}: {}", report.seed, violation.law, violation.details);
+            println!("\nseed {}: {}: {}", report.seed, violation.invariant, violation.details);
         }
-        // Whoever has the whole journal needs no story.
-        if number < TOLD && !options.journal {
-            story(&fixture, report);
+        // With `--journal`, every event has already been printed.
+        if number < MAX_DETAILED_FAILURES && !options.journal {
+            shrink_and_print(&fixture, report);
         }
     }
-    println!("\n{count} of {} seeds break a law", seeds.len());
+    println!("\n{count} of {} seeds violate an invariant", seeds.len());
     drop(fixture);
     std::process::exit(1)
 }
@@ -88,13 +87,13 @@ impl Totals {
             *self.faults.entry(fault.kind).or_default() += 1;
         }
         if let Some(violation) = &report.violation {
-            eprintln!("seed {}: {}", report.seed, violation.law);
+            eprintln!("seed {}: {}", report.seed, violation.invariant);
             self.failed.push(report);
         }
     }
 }
 
-fn tell(totals: &Totals, seconds: f64) {
+fn print_totals(totals: &Totals, seconds: f64) {
     println!(
         "{} seeds in {seconds:.1} s: {:.1} seeds/s; {} Jobs, {} Pods, {} requests; {} failed",
         totals.simulations,
@@ -109,10 +108,10 @@ fn tell(totals: &Totals, seconds: f64) {
     }
 }
 
-fn story(fixture: &Arc<Fixture>, report: Report) {
-    let all = report.faults.len();
+fn shrink_and_print(fixture: &Arc<Fixture>, report: Report) {
+    let total = report.faults.len();
     let report = search::shrink(fixture, report);
-    println!("needs {} of its {all} faults:", report.faults.len());
+    println!("needs {} of its {total} faults:", report.faults.len());
     for fault in &report.faults {
         println!("  {fault}");
     }

@@ -1,14 +1,13 @@
-//! Which optional scalars have "no value" and "zero" as one state in the API.
+//! Lists the optional scalar fields for which zero means "not set", such as `hostPort` but not
+//! `backoffLimit`.
 //!
-//! In: a field name and its type. Out: yes or no. Never: yes for a zero that says something (`backoffLimit: 0` is a wish, `hostPort: 0` is
-//! not).
-//!
-//! Protobuf bodies carry every such scalar even when it is empty (spec/api.md 1.1), and typed clients leave it out of JSON, so a decoder
-//! must drop the zeros of exactly these and keep the zeros of the others. Facts from the API reference and the Go types: a zero is kept
-//! where the type is a pointer, and where the field lacks `omitempty`.
+//! Protobuf bodies include these fields even when they are zero (spec/api.md 1.1), while typed
+//! clients omit them from JSON. A decoder must therefore drop exactly these zeros. The lists follow
+//! the API reference and the Go types: a zero is kept if the field is a pointer or lacks
+//! `omitempty`.
 
-/// Optional integers whose zero means "not set". `ClientIPConfig.timeoutSeconds` shares a name but keeps its zero, as the two volume
-/// sources below do.
+/// Optional integers whose zero means "not set". [`zero_is_absent`] makes an exception for
+/// `ClientIPConfig.timeoutSeconds`.
 const INTEGERS: &[&str] = &[
     "active",
     "availableReplicas",
@@ -55,7 +54,7 @@ const BOOLEANS: &[&str] = &[
     "unschedulable",
 ];
 
-/// Optional strings whose empty text differs from "not set", or that are always written (definition suffix, field).
+/// Optional strings that keep an empty value, as (definition suffix, field).
 const KEPT_STRINGS: &[(&str, &str)] = &[
     ("AppArmorProfile", "localhostProfile"),
     ("AzureDiskVolumeSource", "cachingMode"),
@@ -148,7 +147,8 @@ const KEPT_STRINGS: &[(&str, &str)] = &[
     ("WorkloadPodGroupResourceClaim", "resourceClaimTemplateName"),
 ];
 
-/// True when a zero of this optional field means that it is absent. `scalar` is `string`, `int32`, `int64` or `bool`.
+/// Returns whether a zero in this optional field means that it is absent. `scalar` is `string`,
+/// `int32`, `int64` or `bool`.
 pub fn zero_is_absent(definition: &str, field: &str, scalar: &str) -> bool {
     let short = definition.rsplit('.').next().unwrap_or(definition);
     match scalar {

@@ -1,16 +1,14 @@
-//! One Event in its two forms: core `v1`, in which it is stored, and `events.k8s.io/v1`, with other names for some fields.
-//!
-//! In: an object in one form. Out: the same in the other; there and back changes nothing. Never: a default, a check.
+//! Lossless conversion of Events between core `v1`, the storage version, and `events.k8s.io/v1`.
 
 use piecework_json::{Map, Value, json};
 
-/// The group of the younger form.
+/// API group of the newer Event type.
 pub const GROUP: &str = "events.k8s.io";
-/// The version that goes with it in manifests.
+/// `apiVersion` of the newer Event type.
 pub const API_VERSION: &str = "events.k8s.io/v1";
 
-/// (core, events.k8s.io): fields that changed their names (API reference, Event of events.k8s.io/v1).
-const NAMES: &[(&str, &str)] = &[
+/// Renamed fields as `(core, events.k8s.io)` pairs (API reference, Event).
+const RENAMED_FIELDS: &[(&str, &str)] = &[
     ("involvedObject", "regarding"),
     ("message", "note"),
     ("reportingComponent", "reportingController"),
@@ -20,32 +18,32 @@ const NAMES: &[(&str, &str)] = &[
     ("count", "deprecatedCount"),
 ];
 
-/// As `events.k8s.io/v1` shows it.
+/// Converts a core Event to `events.k8s.io/v1`.
 pub fn to_events(event: Value) -> Value {
-    renamed(event, API_VERSION, |name| NAMES.iter().find(|(core, _)| *core == name).map(|(_, new)| *new))
+    rename_fields(event, API_VERSION, |name| RENAMED_FIELDS.iter().find(|(core, _)| *core == name).map(|(_, new)| *new))
 }
 
-/// As the core group shows it, and as it is stored.
+/// Converts an `events.k8s.io/v1` Event to core `v1`.
 pub fn to_core(event: Value) -> Value {
-    renamed(event, "v1", |name| NAMES.iter().find(|(_, new)| *new == name).map(|(core, _)| *core))
+    rename_fields(event, "v1", |name| RENAMED_FIELDS.iter().find(|(_, new)| *new == name).map(|(core, _)| *core))
 }
 
-/// Whether the object is an Event in the younger form.
+/// Returns true if the object's API version is `events.k8s.io/v1`.
 pub fn is_events(object: &Value) -> bool {
     object["apiVersion"] == API_VERSION
 }
 
-fn renamed(event: Value, api_version: &str, name: impl Fn(&str) -> Option<&'static str>) -> Value {
+fn rename_fields(event: Value, api_version: &str, name: impl Fn(&str) -> Option<&'static str>) -> Value {
     let Value::Object(fields) = event else { return event };
-    let mut other = Map::new();
+    let mut converted = Map::new();
     for (field, value) in fields {
         match name(&field) {
-            Some(new) => other.insert(new.to_owned(), value),
-            None => other.insert(field, value),
+            Some(new) => converted.insert(new.to_owned(), value),
+            None => converted.insert(field, value),
         };
     }
-    other.insert("apiVersion", json!(api_version));
-    Value::Object(other)
+    converted.insert("apiVersion", json!(api_version));
+    Value::Object(converted)
 }
 
 #[cfg(test)]
@@ -53,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_and_back() {
+    fn round_trips() {
         let core = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e", "namespace": "n"}, "involvedObject": {"kind": "Pod"}, "message": "m",
             "reason": "r", "type": "Normal", "source": {"component": "c"}, "count": 2, "firstTimestamp": "t", "lastTimestamp": "u", "eventTime": null,
             "reportingComponent": "rc", "reportingInstance": "ri", "series": {"count": 2}, "action": "a", "related": {"kind": "Node"}});

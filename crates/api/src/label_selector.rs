@@ -1,31 +1,29 @@
-//! Typed label selectors against labels.
-//!
-//! In: a `LabelSelector` as Jobs hold it and a label map. Out: whether it matches. Never: an error; a term that cannot be understood
-//! matches nothing.
+//! Matches typed `LabelSelector`s against label maps. An unknown operator matches nothing.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeMap;
 
-/// Whether `selector` matches `labels`. No selector matches nothing; an empty one matches everything (API reference, LabelSelector).
+/// Returns true if `selector` matches `labels`. `None` matches nothing and an empty selector
+/// matches everything (API reference, LabelSelector).
 pub fn matches(selector: Option<&LabelSelector>, labels: Option<&BTreeMap<String, String>>) -> bool {
     let Some(selector) = selector else { return false };
     let value = |key: &str| labels.and_then(|labels| labels.get(key));
-    selector.match_labels.iter().flatten().all(|(key, wanted)| value(key) == Some(wanted))
+    selector.match_labels.iter().flatten().all(|(key, expected)| value(key) == Some(expected))
         && selector
             .match_expressions
             .iter()
             .flatten()
-            .all(|term| holds(&term.operator, term.values.as_deref().unwrap_or_default(), value(&term.key).map(String::as_str)))
+            .all(|term| matches_requirement(&term.operator, term.values.as_deref().unwrap_or_default(), value(&term.key).map(String::as_str)))
 }
 
-/// One requirement, of a label whose value is `found`.
-pub(crate) fn holds(operator: &str, values: &[String], found: Option<&str>) -> bool {
-    let listed = found.is_some_and(|found| values.iter().any(|value| value == found));
+/// Evaluates one requirement against a label whose value is `actual`.
+pub(crate) fn matches_requirement(operator: &str, values: &[String], actual: Option<&str>) -> bool {
+    let listed = actual.is_some_and(|actual| values.iter().any(|value| value == actual));
     match operator {
         "In" => listed,
         "NotIn" => !listed,
-        "Exists" => found.is_some(),
-        "DoesNotExist" => found.is_none(),
+        "Exists" => actual.is_some(),
+        "DoesNotExist" => actual.is_none(),
         _ => false,
     }
 }

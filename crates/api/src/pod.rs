@@ -1,55 +1,56 @@
-//! What a Pod says of itself, for everybody who asks: where it is, its phase, whether it has ended or is ready.
-//!
-//! In: a Pod. Out: plain answers. Never: what follows from them.
+//! Accessors for a Pod's node, phase, conditions and ports.
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodCondition, PodSpec};
 use piecework_json::Value;
 
-/// With a container's name after it, the annotation that named its AppArmor profile before there was a field.
-pub const APP_ARMOR_OF_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// Prefix of the legacy per-container AppArmor annotation, followed by the container name.
+pub const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// The line that stands for missing ones in a log that was asked for with `whole` (docs/compat.md).
+/// Marks lines lost to rotation in a log requested with `whole` (docs/compat.md).
 pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
 
-/// One without a status has not begun.
+/// Returns the Pod's phase, or `Pending` if it has none.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")
 }
 
-/// Nothing comes after these phases (spec/jobs.md 9.1).
-pub fn is_final(phase: &str) -> bool {
+/// Returns true for `Succeeded` and `Failed` (spec/jobs.md 9.1).
+pub fn is_terminal_phase(phase: &str) -> bool {
     matches!(phase, "Succeeded" | "Failed")
 }
 
-pub fn has_ended(pod: &Pod) -> bool {
-    is_final(phase(pod))
+/// Returns true if the Pod is in a terminal phase.
+pub fn has_terminated(pod: &Pod) -> bool {
+    is_terminal_phase(phase(pod))
 }
 
-/// The same of a Pod as JSON.
-pub fn says_ended(pod: &Value) -> bool {
-    pod["status"]["phase"].as_str().is_some_and(is_final)
+/// Returns true if a Pod given as JSON is in a terminal phase.
+pub fn is_terminal_json(pod: &Value) -> bool {
+    pod["status"]["phase"].as_str().is_some_and(is_terminal_phase)
 }
 
-/// Of an init container: it runs beside the containers, where the others have ended by then.
+/// Returns true if an init container keeps running alongside the app containers.
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// Those of all containers that run together.
+/// Returns the ports of all app containers and sidecars.
 pub fn ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
     let sidecars = spec.init_containers.iter().flatten().filter(|container| is_sidecar(container));
     spec.containers.iter().chain(sidecars).flat_map(|container| container.ports.iter().flatten())
 }
 
+/// Returns the Pod condition of the given type.
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
 }
 
+/// Returns true if the Pod's `Ready` condition is `True`.
 pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|condition| condition.status == "True")
 }
 
-/// The node that it is bound to.
+/// Returns the node that the Pod is bound to.
 pub fn node(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
@@ -61,9 +62,9 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn answers() {
+    fn reads_pod_state() {
         let ready = |status: &str| json!([{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": status}]);
-        // (node, status, phase, ended, ready)
+        // (node, status, phase, terminal, ready)
         let rows = [
             (Value::Null, Value::Null, "Pending", false, false),
             (json!(""), json!({}), "Pending", false, false),
@@ -72,9 +73,9 @@ mod tests {
             (json!("n"), json!({"phase": "Succeeded"}), "Succeeded", true, false),
             (json!("n"), json!({"phase": "Failed"}), "Failed", true, false),
         ];
-        for (name, status, expected, ended, is) in rows {
+        for (name, status, expected, terminal, expected_ready) in rows {
             let pod: Pod = piecework_json::from_value(&json!({"spec": {"containers": [], "nodeName": name}, "status": status})).unwrap();
-            assert_eq!((phase(&pod), has_ended(&pod), is_ready(&pod)), (expected, ended, is), "{status}");
+            assert_eq!((phase(&pod), has_terminated(&pod), is_ready(&pod)), (expected, terminal, expected_ready), "{status}");
             assert_eq!(node(&pod), name.as_str().filter(|name| !name.is_empty()));
         }
     }

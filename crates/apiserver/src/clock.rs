@@ -1,23 +1,23 @@
-//! The wall clock as a value that is passed in.
+//! The injectable wall clock.
 //!
-//! In: nothing. Out: the present instant, from the machine or from whoever injected another source. Never: read anywhere else in this
-//! crate.
+//! The rest of the crate gets the time from here, so that tests and simulation can control it.
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
 
-/// Answers "what time is it": the machine's clock in production, a scripted one in tests and simulation.
+/// A source of the current time: the system clock in production, a fake one in tests and
+/// simulation.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// The machine's clock.
+/// Returns the system clock.
 #[must_use]
 pub fn system_clock() -> Clock {
     Arc::new(now)
 }
 
-/// The only place of this crate that reads the wall clock.
-#[allow(clippy::disallowed_methods)] // The named adapter that everything else receives as an argument.
+/// Reads the wall clock. No other function in this crate does so directly.
+#[allow(clippy::disallowed_methods)] // All other code receives this as a `Clock`.
 pub(crate) fn now() -> Timestamp {
     Timestamp::now()
 }

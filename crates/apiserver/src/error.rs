@@ -1,6 +1,6 @@
-//! Errors of requests and of server startup.
+//! Request and startup errors.
 //!
-//! Every layer returns `Failure`, which becomes the response. Its message never reveals the
+//! Every layer returns `ApiError`, which becomes the response. Its message never reveals the
 //! content of another object.
 
 use std::{io, path::PathBuf};
@@ -8,36 +8,37 @@ use std::{io, path::PathBuf};
 use piecework_api::status::Status;
 use piecework_store::Error as StoreError;
 
-/// When a client should ask again that found no place, in seconds (upstream's).
-pub const FULL_RETRY_SECONDS: u32 = 1;
+/// The `Retry-After` value for requests rejected due to overload, in seconds, as upstream.
+pub const OVERLOAD_RETRY_SECONDS: u32 = 1;
 
-/// A refused or failed request.
+/// A rejected or failed request.
 #[derive(Debug, Clone, thiserror::Error)]
-pub(crate) enum Failure {
-    /// Answered as a `metav1.Status` (spec/api.md 6.8).
+pub(crate) enum ApiError {
+    /// Sent as a `metav1.Status` (spec/api.md 6.8).
     #[error("{}", .0.message)]
     Status(Box<Status>),
-    /// No such path, outside of the groups that are served: answered as the plain text `404 page not found` (spec/api.md 2).
+    /// An unknown path outside the served groups. Sent as the plain text `404 page not found`
+    /// (spec/api.md 2).
     #[error("404 page not found")]
     PageNotFound,
 }
 
-pub(crate) type Outcome<T> = Result<T, Failure>;
+pub(crate) type ApiResult<T> = Result<T, ApiError>;
 
-impl From<Status> for Failure {
+impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
-        Failure::Status(Box::new(status))
+        ApiError::Status(Box::new(status))
     }
 }
 
-impl From<Box<Status>> for Failure {
+impl From<Box<Status>> for ApiError {
     fn from(status: Box<Status>) -> Self {
-        Failure::Status(status)
+        ApiError::Status(status)
     }
 }
 
-impl From<StoreError> for Failure {
-    /// Conflicts are resolved where the write was made; one that arrives here was lost too often.
+impl From<StoreError> for ApiError {
+    /// Writers retry conflicts themselves, so a conflict that gets here has exhausted its retries.
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Compacted { requested, oldest } => too_old(requested, oldest).into(),
@@ -54,28 +55,31 @@ impl From<StoreError> for Failure {
     }
 }
 
-/// 410 for a revision that history no longer holds.
+/// Builds the 410 status for a compacted revision.
 pub(crate) fn too_old(requested: u64, oldest: u64) -> Status {
     Status::expired(format!("too old resource version: {requested} ({oldest})"))
 }
 
+/// An error that prevents the API server from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Objects that every server has could not be written.
-    #[error("creating {what}: {why}")]
-    Objects { what: &'static str, why: String },
+    /// The default objects could not be created.
+    #[error("failed to create {objects}: {reason}")]
+    Objects { objects: &'static str, reason: String },
+    /// The audit log could not be opened.
     #[error("cannot open the audit log {}: {source}", path.display())]
     AuditLog { path: PathBuf, source: io::Error },
-    #[error("read the tokens in {}: {source}", path.display())]
+    /// The static token file could not be read.
+    #[error("failed to read the token file {}: {source}", path.display())]
     Tokens { path: PathBuf, source: io::Error },
-    /// A line of that file.
-    #[error("{}, line {line}: {why}", path.display())]
-    Token { path: PathBuf, line: usize, why: &'static str },
+    /// A line of the static token file is malformed.
+    #[error("{}, line {line}: {reason}", path.display())]
+    Token { path: PathBuf, line: usize, reason: &'static str },
 }
 
 impl StartError {
-    /// For `map_err`.
-    pub(crate) fn creating(what: &'static str) -> impl Fn(Failure) -> Self {
-        move |failure| StartError::Objects { what, why: failure.to_string() }
+    /// Returns a `map_err` adapter for a failure to create `objects`.
+    pub(crate) fn create_failed(objects: &'static str) -> impl Fn(ApiError) -> Self {
+        move |failure| StartError::Objects { objects, reason: failure.to_string() }
     }
 }

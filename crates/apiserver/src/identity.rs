@@ -4,38 +4,39 @@ use std::collections::BTreeMap;
 
 use piecework_json::{Value, json};
 
-/// Members may do everything, whatever the rules say: administrators and the components of this program.
-pub(crate) const ALL_POWERFUL: &str = "system:masters";
+/// The group that bypasses authorization, used by administrators and in-process components.
+pub(crate) const MASTERS_GROUP: &str = "system:masters";
 
 /// Group of node agents.
 pub(crate) const NODES_GROUP: &str = "system:nodes";
 
 const NODE_USER_PREFIX: &str = "system:node:";
 
-/// User name of callers who show nothing.
+/// User name of callers without credentials.
 pub(crate) const ANONYMOUS: &str = "system:anonymous";
 
-/// Group of callers who show nothing.
+/// Group of callers without credentials.
 pub(crate) const UNAUTHENTICATED: &str = "system:unauthenticated";
 
-/// Group of everyone who is known.
+/// Group of all authenticated users.
 pub(crate) const AUTHENTICATED: &str = "system:authenticated";
 
-/// Who asks. In-process clients carry it as a request extension; over TLS it comes from the client certificate or a bearer token.
+/// The caller of a request. In-process clients pass it as a request extension; over TLS it comes
+/// from the client certificate or a bearer token.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
-    /// `system:admin`, `system:node:NAME`, ...
+    /// The user name, such as `system:admin` or `system:node:NAME`.
     pub user: String,
-    /// `system:authenticated`, which everyone has who is known, is added where an identity comes in.
+    /// The user's groups. The server adds `system:authenticated` during authentication.
     pub groups: Vec<String>,
-    /// Of the account behind it; "" where there is none.
+    /// The account's UID, or empty if there is none.
     pub uid: String,
-    /// What else the credential says.
+    /// Additional attributes from the credential.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
 impl Identity {
-    /// A user in groups, as a client certificate names one.
+    /// Creates an identity from a user name and groups.
     #[must_use]
     pub fn new(user: impl Into<String>, groups: &[&str]) -> Self {
         Identity { user: user.into(), groups: groups.iter().map(|group| (*group).to_owned()).collect(), ..Identity::default() }
@@ -45,13 +46,13 @@ impl Identity {
         Identity::new(ANONYMOUS, &[UNAUTHENTICATED])
     }
 
-    /// The server itself, for what it writes of its own accord.
+    /// Returns the identity that the server uses for its own writes.
     pub(crate) fn server() -> Self {
         Identity::new("system:apiserver", &["system:masters"])
     }
 
-    /// With the group that everyone has who is known.
-    pub(crate) fn known(mut self) -> Self {
+    /// Adds the `system:authenticated` group, unless the user is anonymous.
+    pub(crate) fn into_authenticated(mut self) -> Self {
         if self.user != ANONYMOUS && !self.in_group(AUTHENTICATED) {
             self.groups.push(AUTHENTICATED.to_owned());
         }
@@ -59,10 +60,10 @@ impl Identity {
     }
 
     pub(crate) fn in_group(&self, group: &str) -> bool {
-        self.groups.iter().any(|own| own == group)
+        self.groups.iter().any(|name| name == group)
     }
 
-    /// `UserInfo` of reviews and audit events.
+    /// Returns the `UserInfo` used in reviews and audit events.
     pub(crate) fn user_info(&self) -> Value {
         let mut info = json!({"username": self.user, "groups": self.groups});
         if !self.uid.is_empty() {
@@ -75,12 +76,12 @@ impl Identity {
     }
 }
 
-/// Whether an identity may do everything.
-pub(crate) fn all_powerful(identity: &Identity) -> bool {
-    identity.in_group(ALL_POWERFUL)
+/// Returns whether `identity` bypasses authorization.
+pub(crate) fn is_superuser(identity: &Identity) -> bool {
+    identity.in_group(MASTERS_GROUP)
 }
 
-/// The node behind an identity, if it is a node agent's.
+/// Returns the node name if `identity` is a node agent.
 pub(crate) fn node_name(identity: &Identity) -> Option<&str> {
     identity.user.strip_prefix(NODE_USER_PREFIX).filter(|name| !name.is_empty() && identity.in_group(NODES_GROUP))
 }

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_show_up() {
+    fn records_counts_and_durations() {
         let metrics = Metrics::default();
         let target = crate::request::path::parse("/apis/batch/v1/namespaces/n/jobs/pi");
         metrics.observe(&target, Verb::Get, 200, Duration::from_millis(2));

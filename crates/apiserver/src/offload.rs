@@ -1,8 +1,7 @@
-//! Requests with much to compute: the other tasks of their thread go on elsewhere meanwhile. Without this, as many such requests as there
-//! are processors stop everybody.
+//! Runs CPU-heavy request work with `block_in_place`, so that other tasks move to another thread.
 //!
-//! In: a request's work, or a part of it, that turns out to be large. Out: what the work comes to. Never: in a runtime of one thread
-//! (simulations), where there is no elsewhere.
+//! Otherwise, one such request per CPU would stall the server. On a single-threaded runtime, as in
+//! simulations, the work runs inline.
 
 use std::{
     cell::Cell,
@@ -16,44 +15,46 @@ use tokio::{
     task::block_in_place,
 };
 
-/// Bodies, objects, and stored bytes of a list, from which on it is worth it; what is done with fewer takes milliseconds at most.
+/// Size in bytes of a body, object or stored list from which work is offloaded. Smaller inputs take
+/// milliseconds at most.
 pub const LARGE_BYTES: usize = 64 * 1024;
 
-/// Parts of requests that are carried out so at the same time. Whole requests are bounded by their seats.
-pub const MAX_PARTS_ASIDE: usize = 16;
-static PLACES: Semaphore = Semaphore::const_new(MAX_PARTS_ASIDE);
+/// Maximum concurrent offloaded computations. Fully offloaded requests are limited by their seats
+/// instead.
+pub const MAX_OFFLOADED_TASKS: usize = 16;
+static PERMITS: Semaphore = Semaphore::const_new(MAX_OFFLOADED_TASKS);
 
 tokio::task_local! {
-    static IS_ASIDE: Cell<bool>;
+    static IS_OFFLOADED: Cell<bool>;
 }
 
-/// A request's work, which may call `from_now_on`.
+/// Wraps a request's future so that it can call `enable`.
 pub(crate) fn run<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
     let polled = poll_fn(move |context| {
         let mut poll = || Pin::new(&mut work).poll(context);
-        if IS_ASIDE.with(Cell::get) { block_in_place(poll) } else { poll() }
+        if IS_OFFLOADED.with(Cell::get) { block_in_place(poll) } else { poll() }
     });
-    IS_ASIDE.scope(Cell::new(false), polled)
+    IS_OFFLOADED.scope(Cell::new(false), polled)
 }
 
-/// The rest of the work that `run` has been given.
-pub(crate) async fn from_now_on() {
-    if has_elsewhere() && IS_ASIDE.try_with(|is_aside| is_aside.set(true)).is_ok() {
-        // It counts from the next poll.
+/// Offloads the remainder of the future passed to `run`.
+pub(crate) async fn enable() {
+    if is_multi_threaded() && IS_OFFLOADED.try_with(|is_offloaded| is_offloaded.set(true)).is_ok() {
+        // The flag takes effect on the next poll.
         tokio::task::yield_now().await;
     }
 }
 
-/// The same for a part that waits for nothing. `bytes`: what it works on.
+/// Runs synchronous `work`, offloading it if its input of `bytes` is large.
 pub(crate) fn compute<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
-    // They take threads that others need for blocking work.
-    match (bytes >= LARGE_BYTES && has_elsewhere()).then(|| PLACES.try_acquire()) {
-        Some(Ok(_place)) => block_in_place(work),
+    // Limited, because each one takes a thread from the blocking pool.
+    match (bytes >= LARGE_BYTES && is_multi_threaded()).then(|| PERMITS.try_acquire()) {
+        Some(Ok(_permit)) => block_in_place(work),
         _ => work(),
     }
 }
 
-fn has_elsewhere() -> bool {
+fn is_multi_threaded() -> bool {
     Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
@@ -66,19 +67,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn others_go_on() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("a runtime");
-        for whole in [true, false] {
-            let (done, heard) = mpsc::channel();
+    fn other_tasks_keep_running() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().expect("build runtime");
+        for whole_request in [true, false] {
+            let (sender, receiver) = mpsc::channel();
             let computing = runtime.spawn(async move {
                 let work = move || {
                     // Queued on this task's own thread, which is the only one.
-                    tokio::spawn(async move { done.send(()) });
-                    heard.recv_timeout(Duration::from_secs(60))
+                    tokio::spawn(async move { sender.send(()) });
+                    receiver.recv_timeout(Duration::from_secs(60))
                 };
-                if whole { run(Box::pin(from_now_on().map(|()| work()))).await } else { compute(100_000, work) }
+                if whole_request { run(Box::pin(enable().map(|()| work()))).await } else { compute(100_000, work) }
             });
-            assert!(matches!(runtime.block_on(computing), Ok(Ok(()))), "{whole}");
+            assert!(matches!(runtime.block_on(computing), Ok(Ok(()))), "{whole_request}");
         }
     }
 }

@@ -1,26 +1,26 @@
-//! Random identifiers: the one place of this crate that asks for randomness.
+//! The crate's only source of randomness: UIDs, name suffixes, audit IDs and timeout jitter.
 //!
-//! In: nothing, or a seed (simulations must replay). Out: uids, suffixes of generated names, audit ids, spreads of timeouts.
-//! Never: a secret; keys come from `rcgen`.
+//! It can be seeded to make simulations reproducible, so it must not be used for secrets. Keys come
+//! from `rcgen`.
 
 use std::sync::{Mutex, PoisonError};
 
 use rand::{Rng, RngCore, SeedableRng, rngs::StdRng};
 
-/// Where one server's identifiers come from.
+/// Generates a server's random identifiers.
 #[derive(Debug, Default)]
 pub(crate) struct Identifiers {
-    /// None: the system's randomness.
+    /// `None` uses system randomness.
     seeded: Option<Mutex<StdRng>>,
 }
 
 impl Identifiers {
-    /// The same identifiers in the same order for the same seed.
-    pub(crate) fn of_seed(seed: u64) -> Self {
+    /// Creates a deterministic generator.
+    pub(crate) fn from_seed(seed: u64) -> Self {
         Identifiers { seeded: Some(Mutex::new(StdRng::seed_from_u64(seed))) }
     }
 
-    #[allow(clippy::disallowed_methods)] // The named adapter of this crate for randomness.
+    #[allow(clippy::disallowed_methods)] // All randomness in this crate goes through here.
     fn draw<T>(&self, draw: impl FnOnce(&mut dyn RngCore) -> T) -> T {
         match &self.seeded {
             Some(seeded) => draw(&mut *seeded.lock().unwrap_or_else(PoisonError::into_inner)),
@@ -39,7 +39,7 @@ impl Identifiers {
         self.draw(|random| std::array::from_fn(|_| random.random_range(0..27)))
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a random number in `low..=high`.
     pub(crate) fn between(&self, low: u64, high: u64) -> u64 {
         self.draw(|random| random.random_range(low..=high))
     }

@@ -1,6 +1,7 @@
-//! Requests to the API server as JSON values: paths, queries, Statuses, warnings, watches, log streams.
+//! An untyped API client for requests, watches and log streams.
 //!
-//! In: a `kube::Client`. Out: values and streams. Never: types of single resources; retries.
+//! Objects are plain JSON values, and server warnings are printed to the terminal. Callers handle
+//! retries.
 
 use crate::error::Failure;
 use crate::terminal::Terminal;
@@ -15,24 +16,24 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Ordinary JSON.
+/// The JSON media type.
 pub const JSON: &str = "application/json";
-/// A Table, or JSON from servers that know none.
+/// An `Accept` value that requests a Table and falls back to plain JSON.
 pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
-/// RFC 7396.
+/// The media type of a JSON merge patch (RFC 7396).
 pub const MERGE_PATCH: &str = "application/merge-patch+json";
 
-/// One change of a watch.
+/// A watch event.
 #[derive(Debug, Clone)]
 pub enum Event {
     Added(Value),
     Modified(Value),
     Deleted(Value),
-    /// Only a newer resource version.
+    /// Carries only a resource version.
     Bookmark(Value),
 }
 
-/// The API server behind a client. Cheap to clone.
+/// A handle to the API server. Cheap to clone.
 #[derive(Clone)]
 pub struct Server {
     client: kube::Client,
@@ -41,32 +42,57 @@ pub struct Server {
 }
 
 impl Server {
+    /// Wraps `client`. Server warnings are printed to `terminal`.
     pub fn new(client: kube::Client, terminal: Terminal) -> Self {
         Self { client, terminal, warned: Arc::default() }
     }
 
-    /// The namespace of the kubeconfig's context.
+    /// Returns the namespace of the kubeconfig context.
     pub fn default_namespace(&self) -> &str {
         self.client.default_namespace()
     }
 
+    /// Sends a GET request.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a connection error, an error Status or a non-JSON response.
     pub async fn get(&self, path: &str) -> Result<Value, Failure> {
         self.send(Method::GET, path, JSON, None).await
     }
 
-    /// GET with an own Accept header.
+    /// Sends a GET request with a custom `Accept` header.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
     pub async fn get_as(&self, path: &str, accept: &str) -> Result<Value, Failure> {
         self.send(Method::GET, path, accept, None).await
     }
 
+    /// Sends a POST request.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value, Failure> {
         self.send(Method::POST, path, JSON, Some((JSON, body))).await
     }
 
+    /// Sends a DELETE request with a `DeleteOptions` body.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
     pub async fn delete(&self, path: &str, options: &Value) -> Result<Value, Failure> {
         self.send(Method::DELETE, path, JSON, Some((JSON, options))).await
     }
 
+    /// Sends a JSON merge patch.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
     pub async fn merge_patch(&self, path: &str, patch: &Value) -> Result<Value, Failure> {
         self.send(Method::PATCH, path, JSON, Some((MERGE_PATCH, patch))).await
     }
@@ -85,21 +111,26 @@ impl Server {
             Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
             _ => {
                 let text = String::from_utf8_lossy(&bytes);
-                let first = text.lines().next().unwrap_or_default();
-                Err(Failure::Connection(format!("{path} was answered with {status}, not with an object: {first}")))
+                let first_line = text.lines().next().unwrap_or_default();
+                Err(Failure::Connection(format!("unexpected response from {path} ({status}): {first_line}")))
             }
         }
     }
 
-    /// Each distinct text is shown once.
+    /// Prints a `Warning` header, once per distinct message.
     fn warn(&self, header: &str) {
-        let Some(text) = warning(header) else { return };
+        let Some(text) = parse_warning(header) else { return };
         if self.warned.lock().unwrap_or_else(PoisonError::into_inner).insert(text.clone()) {
             self.terminal.error(&format!("Warning: {text}"));
         }
     }
 
-    /// Opens a watch; `path` has its query already. An ERROR event ends the stream with its Status.
+    /// Opens a watch. `path` must include the query. An `ERROR` event ends the stream with its
+    /// Status.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `path` is invalid or the request cannot be sent.
     pub async fn watch(
         &self,
         path: &str,
@@ -118,17 +149,21 @@ impl Server {
         })))
     }
 
-    /// A raw text stream (Pod logs).
+    /// Opens a raw byte stream, such as a Pod log.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a connection error or an error Status.
     pub async fn stream(&self, path: &str) -> Result<impl AsyncBufRead + Send + Unpin + use<>, Failure> {
         let request = http_request(Method::GET, path, "*/*", None)?;
         Ok(Box::pin(self.client.request_stream(request).await?))
     }
 }
 
-/// The text of `299 - "text"`.
-fn warning(header: &str) -> Option<String> {
+/// Extracts the message from a header of the form `299 - "message"`.
+fn parse_warning(header: &str) -> Option<String> {
     let text = header.splitn(3, ' ').nth(2)?.trim();
-    // One quote at each end: others belong to the text.
+    // Strip only the outer quotes. Any others are part of the message.
     let text = text.strip_prefix('"').unwrap_or(text);
     let text = text.strip_suffix('"').unwrap_or(text);
     Some(text.replace("\\\"", "\"").replace("\\\\", "\\"))
@@ -139,18 +174,18 @@ fn http_request(method: Method, path: &str, accept: &str, body: Option<(&str, &V
     let bytes = match body {
         Some((media_type, value)) => {
             request = request.header(http::header::CONTENT_TYPE, media_type);
-            serde_json::to_vec(value).map_err(|e| Failure::usage(format!("the object cannot be written as JSON: {e}")))?
+            serde_json::to_vec(value).map_err(|e| Failure::usage(format!("failed to serialize the request body: {e}")))?
         }
         None => Vec::new(),
     };
-    request.body(bytes).map_err(|e| Failure::usage(format!("{path:?} is not a request path: {e}")))
+    request.body(bytes).map_err(|e| Failure::usage(format!("invalid request path {path:?}: {e}")))
 }
 
 fn request(method: Method, path: &str, accept: &str, body: Option<(&str, &Value)>) -> Result<Request<Body>, Failure> {
     Ok(http_request(method, path, accept, body)?.map(Body::from))
 }
 
-/// `path?a=b&c=d`; pairs with an empty value are left out.
+/// Appends query parameters to `path`, omitting those with an empty value.
 pub fn with_query(path: &str, query: &[(&str, &str)]) -> String {
     let mut out = path.to_string();
     for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
@@ -167,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
+    fn appends_query_parameters() {
         for (path, query, expected) in [
             ("/a", vec![], "/a"),
             ("/a", vec![("x", ""), ("y", "1")], "/a?y=1"),
@@ -179,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn warnings() {
+    fn parses_warning_headers() {
         for (header, expected) in [
             (r#"299 - "it is deprecated""#, Some("it is deprecated")),
             (r#"299 - "unknown field \"spec.x\"""#, Some(r#"unknown field "spec.x""#)),
             (r#"299 - "\"a\" ends with \\""#, Some(r#""a" ends with \"#)),
             ("299", None),
         ] {
-            assert_eq!(warning(header).as_deref(), expected, "{header}");
+            assert_eq!(parse_warning(header).as_deref(), expected, "{header}");
         }
     }
 }

@@ -1,6 +1,4 @@
-//! What the server serves: discovery documents -> the resource a word of the command line means.
-//!
-//! In: `/api/v1`, `/apis` and the groups' documents. Out: `Resource` values and their paths. Never: a built-in list of kinds.
+//! API discovery: resolves resource types on the command line to the server's resources.
 
 use crate::client::Server;
 use crate::error::Failure;
@@ -23,12 +21,13 @@ pub struct Resource {
 }
 
 impl Resource {
+    /// Returns `group/version`, or only the version for the core group.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.clone() } else { format!("{}/{}", self.group, self.version) }
     }
 
-    /// The collection's path; `namespace` None means all namespaces.
-    pub fn collection(&self, namespace: Option<&str>) -> String {
+    /// Returns the collection's URL path. `None` means all namespaces.
+    pub fn collection_path(&self, namespace: Option<&str>) -> String {
         let root = if self.group.is_empty() { format!("/api/{}", self.version) } else { format!("/apis/{}/{}", self.group, self.version) };
         match namespace {
             Some(namespace) if self.namespaced => format!("{root}/namespaces/{}/{}", escape(namespace), self.plural),
@@ -36,34 +35,38 @@ impl Resource {
         }
     }
 
-    /// One object's path.
-    pub fn object(&self, namespace: &str, name: &str) -> String {
-        format!("{}/{}", self.collection(Some(namespace)), escape(name))
+    /// Returns an object's URL path.
+    pub fn object_path(&self, namespace: &str, name: &str) -> String {
+        format!("{}/{}", self.collection_path(Some(namespace)), escape(name))
     }
 
-    /// `job.batch`, `pod`: how kubectl writes a type before `/NAME`.
+    /// Returns the type as kubectl prints it before `/NAME`, such as `job.batch` or `pod`.
     pub fn full_singular(&self) -> String {
         if self.group.is_empty() { self.singular.clone() } else { format!("{}.{}", self.singular, self.group) }
     }
 
-    /// `jobs.batch`, `pods`.
+    /// Returns the group-qualified plural, such as `jobs.batch` or `pods`.
     #[cfg(test)]
     fn full_plural(&self) -> String {
         if self.group.is_empty() { self.plural.clone() } else { format!("{}.{}", self.plural, self.group) }
     }
 
-    fn is_called(&self, word: &str) -> bool {
-        let word = word.to_ascii_lowercase();
-        word == self.plural || word == self.singular || word == self.kind.to_ascii_lowercase() || self.short_names.contains(&word)
+    fn has_name(&self, type_name: &str) -> bool {
+        let type_name = type_name.to_ascii_lowercase();
+        type_name == self.plural || type_name == self.singular || type_name == self.kind.to_ascii_lowercase() || self.short_names.contains(&type_name)
     }
 }
 
-/// Everything the server publishes, core group first, then in the server's order.
+/// All discovered resources: the core group first, then the others in the server's order.
 #[derive(Debug, Clone, Default)]
 pub struct Resources(pub Vec<Resource>);
 
 impl Resources {
-    /// Reads the discovery documents. A group that cannot be read is left out: others still work.
+    /// Fetches the discovery documents, skipping groups that cannot be read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `/api/v1` or `/apis` cannot be fetched.
     pub async fn discover(server: &Server) -> Result<Self, Failure> {
         let mut all = parse("", "v1", &server.get("/api/v1").await?);
         let groups = server.get("/apis").await?;
@@ -78,9 +81,13 @@ impl Resources {
         Ok(Self(all))
     }
 
-    /// `jobs`, `job`, `po`, `jobs.batch`, `jobs.v1.batch`.
-    pub fn find(&self, word: &str) -> Result<&Resource, Failure> {
-        let (name, group) = word.split_once('.').map_or((word, None), |(name, group)| (name, Some(group)));
+    /// Finds a resource by a name such as `jobs`, `job`, `po`, `jobs.batch` or `jobs.v1.batch`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server has no such resource.
+    pub fn find(&self, type_name: &str) -> Result<&Resource, Failure> {
+        let (name, group) = type_name.split_once('.').map_or((type_name, None), |(name, group)| (name, Some(group)));
         let in_group = |resource: &&Resource| match group {
             None => true,
             Some(group) => resource.group == group || format!("{}.{}", resource.version, resource.group).trim_end_matches('.') == group,
@@ -88,19 +95,27 @@ impl Resources {
         self.0
             .iter()
             .filter(in_group)
-            .find(|resource| resource.is_called(name))
-            .ok_or_else(|| Failure::usage(format!("the server doesn't have a resource type {word:?}")))
+            .find(|resource| resource.has_name(name))
+            .ok_or_else(|| Failure::usage(format!("the server doesn't have a resource type {type_name:?}")))
     }
 
-    /// The resources of a category (`all`), or the one resource the word means.
-    pub fn find_all(&self, word: &str) -> Result<Vec<&Resource>, Failure> {
+    /// Like [`Self::find`], but also expands a category such as `all`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server has no such category or resource.
+    pub fn find_all(&self, type_name: &str) -> Result<Vec<&Resource>, Failure> {
         let category: Vec<_> =
-            self.0.iter().filter(|r| r.categories.iter().any(|c| c == word) && r.verbs.iter().any(|v| v == "list")).collect();
-        if category.is_empty() { Ok(vec![self.find(word)?]) } else { Ok(category) }
+            self.0.iter().filter(|r| r.categories.iter().any(|c| c == type_name) && r.verbs.iter().any(|v| v == "list")).collect();
+        if category.is_empty() { Ok(vec![self.find(type_name)?]) } else { Ok(category) }
     }
 
-    /// By the `apiVersion` and `kind` of a manifest.
-    pub fn of_object(&self, object: &Value) -> Result<&Resource, Failure> {
+    /// Finds the resource for an object's `apiVersion` and `kind`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server does not serve that kind.
+    pub fn find_for_object(&self, object: &Value) -> Result<&Resource, Failure> {
         let (api_version, kind) = (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default());
         self.0
             .iter()
@@ -111,29 +126,29 @@ impl Resources {
 
 fn parse(group: &str, version: &str, document: &Value) -> Vec<Resource> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-    let texts = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
-    let mut found = Vec::new();
+    let strings = |value: &Value| value.as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
+    let mut resources = Vec::new();
     for entry in document["resources"].as_array().into_iter().flatten() {
         let plural = text(&entry["name"]);
-        // Sub-resources are reached through their objects.
+        // Skip subresources.
         if plural.is_empty() || plural.contains('/') {
             continue;
         }
         let kind = text(&entry["kind"]);
         let singular = Some(text(&entry["singularName"])).filter(|s| !s.is_empty()).unwrap_or_else(|| kind.to_ascii_lowercase());
-        found.push(Resource {
+        resources.push(Resource {
             group: group.to_string(),
             version: version.to_string(),
             plural,
             singular,
             kind,
             namespaced: entry["namespaced"].as_bool().unwrap_or(false),
-            short_names: texts(&entry["shortNames"]),
-            categories: texts(&entry["categories"]),
-            verbs: texts(&entry["verbs"]),
+            short_names: strings(&entry["shortNames"]),
+            categories: strings(&entry["categories"]),
+            verbs: strings(&entry["verbs"]),
         });
     }
-    found
+    resources
 }
 
 #[cfg(test)]
@@ -141,7 +156,7 @@ pub(crate) mod tests {
     use super::*;
     use serde_json::json;
 
-    pub(crate) fn some() -> Resources {
+    pub(crate) fn sample_resources() -> Resources {
         let core = json!({"resources": [
             {"name": "pods", "singularName": "pod", "kind": "Pod", "namespaced": true, "shortNames": ["po"], "categories": ["all"], "verbs": ["list"]},
             {"name": "pods/log", "singularName": "", "kind": "Pod", "namespaced": true},
@@ -157,9 +172,9 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn words() {
-        let resources = some();
-        for (word, expected) in [
+    fn resolves_resource_names() {
+        let resources = sample_resources();
+        for (type_name, expected) in [
             ("jobs", Some("jobs.batch")),
             ("job", Some("jobs.batch")),
             ("Job", Some("jobs.batch")),
@@ -174,22 +189,22 @@ pub(crate) mod tests {
             ("", None),
             ("nonsense", None),
         ] {
-            assert_eq!(resources.find(word).ok().map(Resource::full_plural).as_deref(), expected, "{word}");
+            assert_eq!(resources.find(type_name).ok().map(Resource::full_plural).as_deref(), expected, "{type_name}");
         }
         let names: Vec<_> = resources.find_all("all").ok().into_iter().flatten().map(|r| r.plural.clone()).collect();
         assert_eq!(names, ["pods", "jobs"]);
     }
 
     #[test]
-    fn paths() {
-        let resources = some();
-        for (word, namespace, expected) in [
+    fn builds_collection_paths() {
+        let resources = sample_resources();
+        for (type_name, namespace, expected) in [
             ("job", Some("a"), "/apis/batch/v1/namespaces/a/jobs"),
             ("job", None, "/apis/batch/v1/jobs"),
             ("pod", Some("a"), "/api/v1/namespaces/a/pods"),
             ("node", Some("a"), "/api/v1/nodes"),
         ] {
-            assert_eq!(resources.find(word).map(|r| r.collection(namespace)).ok().as_deref(), Some(expected));
+            assert_eq!(resources.find(type_name).map(|r| r.collection_path(namespace)).ok().as_deref(), Some(expected));
         }
     }
 }

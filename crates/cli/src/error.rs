@@ -1,30 +1,27 @@
-//! What went wrong, in the words kubectl's users know.
-//!
-//! In: errors of the client, Statuses of the server, wrong usage. Out: one line (or more, for several causes). Never: a panic, a debug
-//! dump.
+//! The error type of the client commands, formatted like kubectl's errors.
 
 use piecework_telemetry::format_error_chain;
 use serde_json::Value;
 
-/// Why a verb failed.
+/// A failed command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// A `metav1.Status` of the server.
+    /// The server returned an error `Status`.
     #[error("Error from server ({}): {}", reason(.0), message(.0))]
     Status(Value),
-    /// The server could not be reached or answered nonsense.
+    /// The server is unreachable or sent an invalid response.
     #[error("Unable to connect to the server: {0}")]
     Connection(String),
-    /// Everything that the user or the object is to blame for.
+    /// Invalid input or another client-side error.
     #[error("error: {0}")]
     Usage(String),
-    /// Several failures, one line each.
+    /// Multiple failures, printed one per line.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
-    Several(Vec<Failure>),
-    /// The reader of our output went away.
+    Multiple(Vec<Failure>),
+    /// The reader of stdout closed the pipe.
     #[error("the output was closed")]
     ClosedPipe,
-    /// The window or connection that showed our output went away.
+    /// The terminal hung up.
     #[error("the terminal was closed")]
     ClosedTerminal,
 }
@@ -41,20 +38,25 @@ fn message(status: &Value) -> &str {
 }
 
 impl Failure {
+    /// Creates a [`Failure::Usage`].
     pub fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into())
     }
 
-    /// One failure as itself, several as a list; none is success.
-    pub fn all(mut failures: Vec<Failure>) -> Result<(), Failure> {
+    /// Combines failures into one result.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `failures` is empty.
+    pub fn combine(mut failures: Vec<Failure>) -> Result<(), Failure> {
         match failures.len() {
             0 => Ok(()),
             1 => Err(failures.remove(0)),
-            _ => Err(Failure::Several(failures)),
+            _ => Err(Failure::Multiple(failures)),
         }
     }
 
-    /// The HTTP code of a Status; 0 for everything else.
+    /// Returns the HTTP code of a Status, or 0 for other failures.
     pub fn code(&self) -> u64 {
         match self {
             Self::Status(status) => status["code"].as_u64().unwrap_or(0),
@@ -62,16 +64,18 @@ impl Failure {
         }
     }
 
-    /// Whether a later try may end otherwise: the server is away or overloaded, or what was asked for is too old.
-    pub fn passes(&self) -> bool {
+    /// Returns `true` for connection errors, server errors, throttling and expired resource
+    /// versions.
+    pub fn is_retryable(&self) -> bool {
         matches!(self, Failure::Connection(_)) || matches!(self.code(), 410 | 429 | 500..)
     }
 
+    /// Returns `true` for a 404 Status.
     pub fn is_not_found(&self) -> bool {
         self.code() == 404
     }
 
-    /// `field: message` of every cause, for a refused object.
+    /// Returns the causes of a Status as `field: message`.
     pub fn causes(&self) -> Vec<String> {
         let Self::Status(status) = self else { return vec![] };
         status["details"]["causes"]
@@ -86,7 +90,7 @@ impl Failure {
     }
 }
 
-/// An error of kube and everything that caused it, as a connection failure.
+/// Keeps an API error's Status, and treats all other errors as connection failures.
 impl From<kube::Error> for Failure {
     fn from(error: kube::Error) -> Self {
         if let kube::Error::Api(status) = &error {
@@ -102,7 +106,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn lines() {
+    fn formats_messages() {
         let status = |value: Value| Failure::Status(value);
         for (failure, expected) in [
             (
@@ -111,12 +115,12 @@ mod tests {
             ),
             (status(json!({})), "Error from server (Unknown): the server gave no reason"),
             (Failure::usage("x"), "error: x"),
-            (Failure::Several(vec![Failure::usage("a"), Failure::usage("b")]), "error: a\nerror: b"),
+            (Failure::Multiple(vec![Failure::usage("a"), Failure::usage("b")]), "error: a\nerror: b"),
         ] {
             assert_eq!(failure.to_string(), expected);
         }
-        let refused =
+        let invalid =
             status(json!({"details": {"causes": [{"field": "spec.parallelism", "message": "Invalid value: -1"}, {"message": "m"}]}}));
-        assert_eq!(refused.causes(), ["spec.parallelism: Invalid value: -1", "m"]);
+        assert_eq!(invalid.causes(), ["spec.parallelism: Invalid value: -1", "m"]);
     }
 }

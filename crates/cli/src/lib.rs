@@ -53,7 +53,7 @@ use piecework_client::clock::{Clock, SystemClock};
 use std::sync::Arc;
 use terminal::Terminal;
 
-/// What every verb works with.
+/// The dependencies shared by all commands.
 pub(crate) struct Context {
     pub server: Server,
     pub terminal: Terminal,
@@ -61,21 +61,22 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// A context on this process's standard streams and clock.
+    /// Creates a context with the standard streams and the system clock.
     pub fn new(client: kube::Client) -> Self {
         let terminal = Terminal::standard();
         Self { server: Server::new(client, terminal.clone()), terminal, clock: Arc::new(SystemClock) }
     }
 }
 
-/// Runs one verb to its end and returns the process's exit code: 0 done, 1 failed. Errors are printed to stderr.
+/// Runs a command and returns its exit code: 0 on success, 1 on failure. Errors are printed to
+/// stderr.
 pub fn run_verb(client: kube::Client, verb: Verb) -> futures::future::LocalBoxFuture<'static, u8> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
-    Box::pin(async move { run_in(&Context::new(client), verb).await })
+    Box::pin(async move { run_with_context(&Context::new(client), verb).await })
 }
 
-/// Like `run_verb` with given streams and clock.
-pub(crate) async fn run_in(context: &Context, verb: Verb) -> u8 {
+/// Like [`run_verb`], with an explicit context.
+pub(crate) async fn run_with_context(context: &Context, verb: Verb) -> u8 {
     let result = match verb {
         Verb::Get(options) => commands::get::get(context, options).await,
         Verb::Describe(options) => commands::describe::describe(context, options).await,
@@ -86,7 +87,7 @@ pub(crate) async fn run_in(context: &Context, verb: Verb) -> u8 {
     };
     match result {
         Ok(()) => 0,
-        // Nobody reads any more: not an error worth words.
+        // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,
         Err(failure) => {
             context.terminal.error(&failure.to_string());

@@ -1,21 +1,26 @@
-//! Manifests: YAML (several documents, YAML 1.1 booleans), JSON, lists -> objects.
+//! Reads YAML and JSON manifests from files, directories or standard input.
 //!
-//! In: files, directories, standard input. Out: objects with apiVersion, kind and a name. Never: a request; the meaning of fields.
+//! Multiple documents, `List` objects and YAML 1.1 scalars are supported. Only `apiVersion`, `kind`
+//! and the name are checked here.
 
 use crate::error::Failure;
 use crate::limits::MAX_MANIFEST_BYTES;
 use serde_json::Value;
 use std::{io::Read, path::Path};
 
-/// The ends of file names that a directory is searched for.
+/// File extensions that are read from a directory.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
 
-/// All objects of the named files, directories or `-`, in order.
+/// Reads all objects from the given files and directories, in order. `-` means standard input.
+///
+/// # Errors
+///
+/// Fails if a source is unreadable, too large or invalid, or if there are no objects.
 pub fn read_all(names: &[String]) -> Result<Vec<Value>, Failure> {
     let mut objects = Vec::new();
     for name in names {
-        for (shown, text) in texts(name)? {
-            objects.extend(parse(&text).map_err(|message| Failure::usage(format!("{shown}: {message}")))?);
+        for (source, text) in read_sources(name)? {
+            objects.extend(parse(&text).map_err(|message| Failure::usage(format!("{source}: {message}")))?);
         }
     }
     if objects.is_empty() {
@@ -24,30 +29,30 @@ pub fn read_all(names: &[String]) -> Result<Vec<Value>, Failure> {
     Ok(objects)
 }
 
-fn texts(name: &str) -> Result<Vec<(String, String)>, Failure> {
+fn read_sources(name: &str) -> Result<Vec<(String, String)>, Failure> {
     if name == "-" {
         return Ok(vec![("standard input".into(), read("standard input", std::io::stdin().lock())?)]);
     }
     if name.starts_with("http://") || name.starts_with("https://") {
-        return Err(Failure::usage(format!("{name}: manifests from the web are not read; download it first and name the file")));
+        return Err(Failure::usage(format!("{name}: manifest URLs are not supported; download it first and pass the file path")));
     }
     let path = Path::new(name);
     if !path.is_dir() {
-        let file = std::fs::File::open(path).map_err(|e| Failure::usage(format!("the manifest {name} cannot be read: {e}")))?;
+        let file = std::fs::File::open(path).map_err(|e| Failure::usage(format!("failed to read manifest {name}: {e}")))?;
         return Ok(vec![(name.into(), read(name, file)?)]);
     }
-    let entries = std::fs::read_dir(path).map_err(|e| Failure::usage(format!("the directory {name} cannot be read: {e}")))?;
+    let entries = std::fs::read_dir(path).map_err(|e| Failure::usage(format!("failed to read directory {name}: {e}")))?;
     let mut files: Vec<_> = entries
         .flatten()
         .map(|entry| entry.path())
-        .filter(|path| path.is_file() && path.extension().is_some_and(|e| EXTENSIONS.iter().any(|known| e == *known)))
+        .filter(|path| path.is_file() && path.extension().is_some_and(|e| EXTENSIONS.iter().any(|extension| e == *extension)))
         .collect();
     files.sort();
-    let mut found = Vec::new();
+    let mut sources = Vec::new();
     for file in files {
-        found.extend(texts(&file.to_string_lossy())?);
+        sources.extend(read_sources(&file.to_string_lossy())?);
     }
-    Ok(found)
+    Ok(sources)
 }
 
 fn read(name: &str, source: impl Read) -> Result<String, Failure> {
@@ -55,14 +60,19 @@ fn read(name: &str, source: impl Read) -> Result<String, Failure> {
     let count = source
         .take(MAX_MANIFEST_BYTES + 1)
         .read_to_string(&mut text)
-        .map_err(|e| Failure::usage(format!("the manifest {name} cannot be read: {e}")))?;
+        .map_err(|e| Failure::usage(format!("failed to read manifest {name}: {e}")))?;
     if count as u64 > MAX_MANIFEST_BYTES {
-        return Err(Failure::usage(format!("the manifest {name} has more than {MAX_MANIFEST_BYTES} bytes")));
+        return Err(Failure::usage(format!("manifest {name} exceeds the limit of {MAX_MANIFEST_BYTES} bytes")));
     }
     Ok(text)
 }
 
-/// The objects of one text; lists are taken apart. The error is a message without the file's name.
+/// Parses a manifest, flattening lists into their items.
+///
+/// # Errors
+///
+/// Returns a message, without the file name, if the syntax is invalid or an object lacks
+/// `apiVersion`, `kind` or a name.
 pub fn parse(text: &str) -> Result<Vec<Value>, String> {
     let documents = if text.trim_start().starts_with(['{', '[']) { parse_json(text)? } else { parse_yaml(text)? };
     let mut objects = Vec::new();
@@ -80,36 +90,36 @@ fn parse_json(text: &str) -> Result<Vec<Value>, String> {
 
 fn parse_yaml(text: &str) -> Result<Vec<Value>, String> {
     let read = |document: &str| {
-        // As kubectl reads it: `0644` is octal, `1e3` an integer, and of a key that comes twice the last one counts.
+        // As in kubectl, `0644` is octal, `1e3` is an integer and the last duplicate key wins.
         let options = serde_saphyr::options! { duplicate_keys: serde_saphyr::DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true };
         serde_saphyr::from_str_with_options::<piecework_json::Value>(document, options).map_err(|error| error.to_string())
     };
     let mut documents = Vec::new();
     for (lines_before, document) in split_documents(text) {
-        let meaningful = document.lines().any(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'));
-        if !meaningful {
+        let has_content = document.lines().any(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#'));
+        if !has_content {
             continue;
         }
-        // Once more in its place, so that the error names the line of the file.
+        // On error, parse again with leading blank lines so that the line number matches the file.
         let mut value = read(&document).or_else(|_| read(&("\n".repeat(lines_before) + &document))).map_err(|text| {
             let first = text.lines().next().unwrap_or_default();
             format!("not valid YAML: {}", first.strip_prefix("error: ").unwrap_or(first))
         })?;
-        piecework_api::decode::whole_numbers(&mut value);
+        piecework_api::decode::normalize_integers(&mut value);
         documents.push(Value::from(&value));
     }
     Ok(documents)
 }
 
-/// Splits at lines that are `---`; inside block scalars such a line would be indented. Out: each document with the number of
-/// lines before it.
+/// Splits YAML at `---` lines and returns each document with its line offset. Block scalars are
+/// unaffected, because their lines are indented.
 fn split_documents(text: &str) -> Vec<(usize, String)> {
     let mut documents = vec![(0, String::new())];
     let mut started = false;
     for (number, line) in text.lines().enumerate() {
         let separator = line == "---" || line.starts_with("--- ") || line.starts_with("---\t");
         let directive = !started && line.starts_with('%');
-        let kept = match (separator, directive || line == "...") {
+        let content = match (separator, directive || line == "...") {
             (true, _) => {
                 let rest = line[3..].trim_start();
                 if rest.starts_with('#') { "" } else { rest }
@@ -121,9 +131,9 @@ fn split_documents(text: &str) -> Vec<(usize, String)> {
             documents.push((number, String::new()));
             started = false;
         }
-        started |= !kept.trim().is_empty();
+        started |= !content.trim().is_empty();
         if let Some((_, document)) = documents.last_mut() {
-            document.push_str(kept);
+            document.push_str(content);
             document.push('\n');
         }
     }
@@ -154,8 +164,8 @@ fn flatten(value: Value, objects: &mut Vec<Value>) -> Result<(), String> {
         }
         return Ok(());
     }
-    let named = |field: &str| value["metadata"][field].as_str().is_some_and(|name| !name.is_empty());
-    if !named("name") && !named("generateName") {
+    let has_field = |field: &str| value["metadata"][field].as_str().is_some_and(|name| !name.is_empty());
+    if !has_field("name") && !has_field("generateName") {
         return Err(format!("the {kind} has no metadata.name"));
     }
     objects.push(value);
@@ -168,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms() {
+    fn parses_supported_formats() {
         let job = "apiVersion: batch/v1\nkind: Job\nmetadata:\n  name: a\n";
         for (name, text, expected) in [
             ("one", job.to_string(), vec!["a"]),
@@ -192,10 +202,10 @@ mod tests {
             ("generateName", job.replace("name: a", "generateName: a-"), vec!["a-"]),
             ("separator in a block scalar", format!("{job}x: |\n  one\n  ---\n  two\n"), vec!["a"]),
             ("comments only", "# nothing\n---\n\n".into(), vec![]),
-            ("windows lines", job.replace('\n', "\r\n"), vec!["a"]),
+            ("CRLF line endings", job.replace('\n', "\r\n"), vec!["a"]),
             ("directive", format!("%YAML 1.1\n---\n{job}"), vec!["a"]),
-            ("a key twice", format!("{job}  name: b\n"), vec!["b"]),
-            ("a key twice in JSON", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","name":"b"}}"#.into(), vec!["b"]),
+            ("duplicate key", format!("{job}  name: b\n"), vec!["b"]),
+            ("duplicate key in JSON", r#"{"apiVersion":"v1","kind":"Pod","metadata":{"name":"a","name":"b"}}"#.into(), vec!["b"]),
         ] {
             let names: Vec<String> = parse(&text)
                 .unwrap_or_else(|e| panic!("{name}: {e}"))
@@ -207,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn scalars_follow_yaml_1_1_as_kubectl_reads_it() {
+    fn parses_yaml_1_1_scalars() {
         let text = "apiVersion: v1\nkind: X\nmetadata: {name: a}\nd: {a: yes, b: \"yes\", c: 0x10, d: 1.5, e: ~, f: 'null', g: on, h: 2024-01-01, i: 1e3, j: null}\n";
         let object = &parse(text).unwrap()[0]["d"];
         assert_eq!(
@@ -217,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pi_job() {
+    fn parses_pi_example() {
         let text = include_str!("../../../examples/pi.yaml");
         let job = &parse(text).unwrap()[0];
         assert_eq!(job["spec"]["template"]["spec"]["containers"][0]["command"][3], "print bpi(2000)");
@@ -225,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn reports_invalid_manifests() {
         for (text, expected) in [
             ("kind: Job\n", "has no apiVersion"),
             ("apiVersion: batch/v1\n", "has no kind"),
@@ -242,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn files_directories_and_their_errors() {
+    fn reads_directories_and_reports_bad_sources() {
         let directory = tempfile::tempdir().unwrap();
         let object = |name: &str| format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\n");
         for (file, name) in [("b.yaml", "b"), ("a.yml", "a"), ("ignored.txt", "x")] {
@@ -252,7 +262,7 @@ mod tests {
             read_all(&[directory.path().display().to_string()]).unwrap().iter().map(|o| o["metadata"]["name"].clone()).collect();
         assert_eq!(names, ["a", "b"]);
         let missing = directory.path().join("none.yaml").display().to_string();
-        assert!(read_all(&[missing]).unwrap_err().to_string().contains("none.yaml cannot be read"));
+        assert!(read_all(&[missing]).unwrap_err().to_string().contains("none.yaml: No such file"));
         assert!(read_all(&["https://x.example/a".into()]).unwrap_err().to_string().contains("download it first"));
     }
 }

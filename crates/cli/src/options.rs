@@ -1,222 +1,232 @@
-//! The options of the verbs, spelled as kubectl spells them.
-//!
-//! In: the command line. Out: values. Never: a default that kubectl does not have.
+//! Command-line options of the client commands. Names and defaults match kubectl.
 
 use clap::{Args, Subcommand};
 use std::time::Duration;
 
-/// The everyday verbs.
+/// The kubectl-compatible subcommands.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Verb {
-    /// Show one or many objects.
+    /// List objects or show them by name.
     Get(GetOptions),
-    /// Show the details of an object, with its events.
+    /// Show details and events for objects.
     Describe(DescribeOptions),
-    /// Print the log of a Pod's container.
+    /// Print the logs of a Pod or Job.
     Logs(LogsOptions),
-    /// Create or change objects from manifests.
+    /// Create or update objects from manifests.
     Apply(ApplyOptions),
-    /// Delete objects.
+    /// Delete objects by name, label or manifest.
     Delete(DeleteOptions),
     /// Wait until objects meet a condition.
     Wait(WaitOptions),
 }
 
-/// Where objects are looked for.
+/// The namespace option shared by all subcommands.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Scope {
-    /// Namespace [default: that of the kubeconfig's context].
+    /// The namespace to use. Defaults to the namespace of the kubeconfig context.
     #[arg(short, long)]
     pub namespace: Option<String>,
 }
 
+/// Options for `get`.
 #[derive(Debug, Clone, Args)]
 pub struct GetOptions {
-    /// TYPE[,TYPE] [NAME...] or TYPE/NAME...
+    /// The objects to show, as `TYPE[,TYPE] [NAME...]` or `TYPE/NAME...`.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
     pub targets: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// All namespaces.
+    /// List objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// json, yaml, name, wide, jsonpath=TEMPLATE.
+    /// The output format: `json`, `yaml`, `name`, `wide` or `jsonpath=TEMPLATE`.
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
-    /// Only objects with these labels.
+    /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
-    /// Only objects with these fields.
+    /// Filter by field, e.g. `status.phase=Running`.
     #[arg(long, value_name = "FIELDS")]
     pub field_selector: Option<String>,
-    /// After the list, show every change.
+    /// Watch for changes after listing.
     #[arg(short, long)]
     pub watch: bool,
-    /// No line with column names.
+    /// Omit the header row.
     #[arg(long)]
     pub no_headers: bool,
-    /// A column with all labels.
+    /// Add a column with each object's labels.
     #[arg(long)]
     pub show_labels: bool,
-    /// A missing object is no error.
+    /// Exit successfully if an object does not exist.
     #[arg(long)]
     pub ignore_not_found: bool,
 }
 
+/// Options for `describe`.
 #[derive(Debug, Clone, Args)]
 pub struct DescribeOptions {
-    /// TYPE [NAME...] or TYPE/NAME...
+    /// The objects to describe, as `TYPE [NAME...]` or `TYPE/NAME...`.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
     pub targets: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// Only objects with these labels.
+    /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
-    /// All namespaces.
+    /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
 }
 
+/// Options for `logs`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct LogsOptions {
-    /// POD, pod/NAME or job/NAME.
+    /// The Pod or Job to read logs from, as `POD`, `pod/NAME` or `job/NAME`.
     #[arg(value_name = "POD | TYPE/NAME", required_unless_present = "selector")]
     pub target: Option<String>,
-    /// Container (also: -c).
+    /// The container to read logs from. Equivalent to `--container`.
     #[arg(value_name = "CONTAINER")]
     pub positional_container: Option<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// Container [default: the first one].
+    /// The container to read logs from. Defaults to the Pod's default or first container.
     #[arg(short, long)]
     pub container: Option<String>,
-    /// Go on until the container ends.
+    /// Stream logs until the container exits.
     #[arg(short, long)]
     pub follow: bool,
-    /// Only the last lines; -1 means all.
+    /// Show only this many trailing lines. Use -1 to show all.
     #[arg(long, value_name = "LINES", allow_hyphen_values = true)]
     pub tail: Option<i64>,
-    /// The container's run before the last restart.
+    /// Show logs from before the container's last restart.
     #[arg(short, long)]
     pub previous: bool,
-    /// The time before every line.
+    /// Prefix each line with its timestamp.
     #[arg(long)]
     pub timestamps: bool,
-    /// Only lines newer than this, e.g. 5s, 2m, 3h.
+    /// Show only lines newer than this duration, e.g. `5s`, `2m` or `3h`.
     #[arg(long, value_parser = duration, conflicts_with = "since_time")]
     pub since: Option<Duration>,
-    /// Only lines since this RFC 3339 time.
+    /// Show only lines written since this RFC 3339 timestamp.
     #[arg(long)]
     pub since_time: Option<String>,
-    /// At most so many bytes; 0 means all.
+    /// Stop after this many bytes. Use 0 for no limit.
     #[arg(long)]
     pub limit_bytes: Option<u64>,
-    /// Logs of all Pods with these labels.
+    /// Show logs from all Pods that match this label selector.
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "target")]
     pub selector: Option<String>,
-    /// All containers of each Pod.
+    /// Show logs from all containers of each Pod.
     #[arg(long)]
     pub all_containers: bool,
-    /// All Pods of a Job.
+    /// Show logs from all Pods of the Job.
     #[arg(long)]
     pub all_pods: bool,
-    /// Pod and container before every line.
+    /// Prefix each line with its Pod and container name.
     #[arg(long)]
     pub prefix: bool,
 }
 
+/// Options for `apply`.
 #[derive(Debug, Clone, Args)]
 pub struct ApplyOptions {
-    /// Manifest, directory of manifests, or - for standard input.
+    /// The manifest file or directory to apply, or `-` for standard input.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub filenames: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// What to print of each object: name, json or yaml.
+    /// The output format: `name`, `json` or `yaml`.
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
-    /// `server`: ask the server what would happen, store nothing.
+    /// Use `server` to validate the changes on the server without saving them.
     #[arg(long, value_parser = ["none", "server"], default_value = "none")]
     pub dry_run: String,
-    /// Unknown fields: strict, warn or ignore.
+    /// How to handle unknown fields.
     #[arg(long, value_parser = ["strict", "warn", "ignore", "true", "false"], num_args = 0..=1, default_missing_value = "strict", default_value = "strict", require_equals = true)]
     pub validate: String,
 }
 
+/// Options for `delete`.
 #[derive(Debug, Clone, Args)]
 pub struct DeleteOptions {
-    /// TYPE NAME... or TYPE/NAME...
+    /// The objects to delete, as `TYPE NAME...` or `TYPE/NAME...`.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
-    /// The objects of these manifests.
+    /// Delete the objects in this manifest file or directory.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// What happens to dependents: background, foreground or orphan.
+    /// How to handle dependents, such as the Pods of a Job.
     #[arg(long, value_parser = ["background", "foreground", "orphan", "true", "false"], num_args = 0..=1, default_missing_value = "background", default_value = "background", require_equals = true)]
     pub cascade: String,
-    /// Return only when the objects are gone.
+    /// Wait until the objects are fully deleted.
     #[arg(long, num_args = 0..=1, default_missing_value = "true", default_value_t = true, require_equals = true, action = clap::ArgAction::Set)]
     pub wait: bool,
-    /// Seconds that Pods get to end; negative: their own.
+    /// Seconds to allow for graceful termination. A negative value uses each Pod's own setting.
     #[arg(long, allow_hyphen_values = true, default_value_t = -1, value_name = "SECONDS")]
     pub grace_period: i64,
-    /// Together with --grace-period=0: do not wait for the node.
+    /// Delete Pods immediately, without waiting for the node to confirm that they stopped.
     #[arg(long)]
     pub force: bool,
-    /// The same as --grace-period=1.
+    /// Equivalent to `--grace-period=1`.
     #[arg(long, conflicts_with = "grace_period")]
     pub now: bool,
-    /// A missing object is no error.
+    /// Exit successfully if an object does not exist.
     #[arg(long)]
     pub ignore_not_found: bool,
-    /// Only objects with these labels.
+    /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
-    /// All objects of the type.
+    /// Delete all objects of the given type.
     #[arg(long, conflicts_with = "selector")]
     pub all: bool,
-    /// All namespaces.
+    /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// How long to wait, e.g. 30s; 0 means as long as it takes.
+    /// How long to wait for deletion, e.g. `30s`. Use 0 to wait indefinitely.
     #[arg(long, value_parser = duration, default_value = "0s")]
     pub timeout: Duration,
-    /// What to print: name.
+    /// The output format.
     #[arg(short, long, value_parser = ["name"])]
     pub output: Option<String>,
 }
 
+/// Options for `wait`.
 #[derive(Debug, Clone, Args)]
 pub struct WaitOptions {
-    /// TYPE NAME... or TYPE/NAME...
+    /// The objects to wait for, as `TYPE NAME...` or `TYPE/NAME...`.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
-    /// The objects of these manifests.
+    /// Wait for the objects in this manifest file or directory.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
     #[command(flatten)]
     pub scope: Scope,
-    /// condition=NAME[=VALUE], delete, create, or jsonpath={PATH}[=VALUE].
-    #[arg(long = "for", value_name = "WHAT", required = true)]
-    pub what: String,
-    /// How long, e.g. 30s, 5m; 0 checks once, negative waits a week.
+    /// The condition to wait for: `condition=NAME[=VALUE]`, `delete`, `create` or
+    /// `jsonpath={PATH}[=VALUE]`.
+    #[arg(long = "for", value_name = "CONDITION", required = true)]
+    pub condition: String,
+    /// How long to wait, e.g. `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
+    /// week.
     #[arg(long, default_value = "30s", allow_hyphen_values = true)]
     pub timeout: String,
-    /// Only objects with these labels.
+    /// Filter by label, e.g. `job-name=pi`.
     #[arg(short = 'l', long, value_name = "LABELS")]
     pub selector: Option<String>,
-    /// All objects of the type.
+    /// Wait for all objects of the given type.
     #[arg(long, conflicts_with = "selector")]
     pub all: bool,
-    /// All namespaces.
+    /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
 }
 
-/// Go's notation, and nothing below zero.
+/// Parses a duration in Go syntax, such as `1h30m`.
+///
+/// # Errors
+///
+/// Returns [`ParseError::InvalidDuration`] if the value is malformed or negative.
 pub fn duration(text: &str) -> Result<Duration, ParseError> {
     let parsed = piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
     parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
@@ -242,12 +252,12 @@ mod tests {
     }
 
     #[test]
-    fn definitions_hold_together() {
+    fn clap_definitions_are_valid() {
         Command::command().debug_assert();
     }
 
     #[test]
-    fn durations() {
+    fn parses_durations() {
         for (text, expected) in [
             ("0", Some(0)),
             ("30s", Some(30_000)),
@@ -266,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_spellings_are_understood() {
+    fn accepts_kubectl_syntax() {
         for line in [
             "get jobs",
             "get pods -A",

@@ -1,27 +1,29 @@
-//! `TYPE[,TYPE] [NAME...]` and `TYPE/NAME...` -> what is meant.
-//!
-//! In: the words of the command line. Out: types with names. Never: a request.
+//! Parses `TYPE[,TYPE] [NAME...]` and `TYPE/NAME...` arguments.
 
 use crate::error::Failure;
 
-/// A type and the names wanted of it; no names means all.
+/// A resource type with object names. An empty list means all objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub kind: String,
     pub names: Vec<String>,
 }
 
-/// Parses the positional words of `get`, `describe`, `delete` and `wait`.
-pub fn parse(words: &[String]) -> Result<Vec<Target>, Failure> {
-    let Some(first) = words.first() else { return Err(Failure::usage("name a resource type, e.g. jobs or pods")) };
-    if words.iter().any(|word| word.contains('/')) {
+/// Parses the positional arguments of `get`, `describe`, `delete` and `wait`.
+///
+/// # Errors
+///
+/// Fails if a type or name is missing or malformed, or if the two forms are mixed.
+pub fn parse(args: &[String]) -> Result<Vec<Target>, Failure> {
+    let Some(first) = args.first() else { return Err(Failure::usage("missing resource type, e.g. jobs or pods")) };
+    if args.iter().any(|arg| arg.contains('/')) {
         let mut targets: Vec<Target> = Vec::new();
-        for word in words {
-            let Some((kind, name)) = word.split_once('/') else {
-                return Err(Failure::usage(format!("{word:?}: write TYPE/NAME everywhere, or one TYPE and then names")));
+        for arg in args {
+            let Some((kind, name)) = arg.split_once('/') else {
+                return Err(Failure::usage(format!("invalid argument {arg:?}: cannot mix `TYPE/NAME` with `TYPE NAME...`")));
             };
             if kind.is_empty() || name.is_empty() || name.contains('/') {
-                return Err(Failure::usage(format!("{word:?} is not TYPE/NAME")));
+                return Err(Failure::usage(format!("invalid argument {arg:?}: expected TYPE/NAME")));
             }
             match targets.iter_mut().find(|target| target.kind == kind) {
                 Some(target) => target.names.push(name.to_string()),
@@ -34,11 +36,11 @@ pub fn parse(words: &[String]) -> Result<Vec<Target>, Failure> {
     if kinds.iter().any(|kind| kind.is_empty()) {
         return Err(Failure::usage(format!("{first:?} has an empty resource type")));
     }
-    // Such as a variable that is not set. Its path would be that of all objects.
-    if let Some(name) = words[1..].iter().find(|name| ["", ".", ".."].contains(&name.as_str())) {
+    // An empty name, such as from an unset shell variable, would address the whole collection.
+    if let Some(name) = args[1..].iter().find(|name| ["", ".", ".."].contains(&name.as_str())) {
         return Err(Failure::usage(format!("resource name may not be {name:?}")));
     }
-    Ok(kinds.into_iter().map(|kind| Target { kind: kind.to_string(), names: words[1..].to_vec() }).collect())
+    Ok(kinds.into_iter().map(|kind| Target { kind: kind.to_string(), names: args[1..].to_vec() }).collect())
 }
 
 #[cfg(test)]
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words() {
+    fn parses_targets() {
         let cases: [(&[&str], Option<&str>); 11] = [
             (&["jobs"], Some("jobs:")),
             (&["jobs,pods"], Some("jobs: pods:")),
@@ -60,12 +62,12 @@ mod tests {
             (&["jobs,"], None),
             (&[], None),
         ];
-        for (words, expected) in cases {
-            let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            let found = parse(&words)
+        for (args, expected) in cases {
+            let args: Vec<String> = args.iter().map(ToString::to_string).collect();
+            let found = parse(&args)
                 .ok()
                 .map(|targets| targets.iter().map(|t| format!("{}:{}", t.kind, t.names.join(","))).collect::<Vec<_>>().join(" "));
-            assert_eq!(found.as_deref(), expected, "{words:?}");
+            assert_eq!(found.as_deref(), expected, "{args:?}");
         }
     }
 }

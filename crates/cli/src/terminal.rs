@@ -1,6 +1,4 @@
-//! Standard output and standard error as values, so that tests can read what a user would see.
-//!
-//! In: text. Out: bytes on two streams. Never: decides what is said.
+//! Handles for stdout and stderr that tests can replace with buffers.
 
 use crate::error::Failure;
 use std::{
@@ -10,61 +8,75 @@ use std::{
 
 type Stream = Arc<Mutex<dyn Write + Send>>;
 
-/// How writing to a closed terminal fails (EIO). To a file it would say that the disk is broken.
-const HUNG_UP: i32 = 5;
+/// The errno for a write to a closed terminal. On a file it indicates a disk error instead.
+const EIO: i32 = 5;
 
-/// Two output streams; clones write to the same ones.
+/// A stdout and stderr pair. Clones share the streams.
 #[derive(Clone)]
 pub struct Terminal {
     out: Stream,
     err: Stream,
-    /// Whether stderr is a person's terminal (progress bars) or a file.
+    /// Set if stderr is a terminal, which enables the spinner.
     pub interactive: bool,
-    /// Whether stdout was a terminal at the start; a closed one does not look like one any more.
-    pub shows_output: bool,
+    /// Set if stdout was a terminal at startup. This cannot be detected after a hangup.
+    pub stdout_is_terminal: bool,
 }
 
 impl Terminal {
-    /// This process's streams.
+    /// Uses the standard streams of this process.
     pub fn standard() -> Self {
         Self {
             out: Arc::new(Mutex::new(io::stdout())),
             err: Arc::new(Mutex::new(io::stderr())),
             interactive: io::stderr().is_terminal(),
-            shows_output: io::stdout().is_terminal(),
+            stdout_is_terminal: io::stdout().is_terminal(),
         }
     }
 
-    /// Any two streams; not interactive.
+    /// Creates a non-interactive terminal from two writers.
     #[cfg(test)]
     pub fn new(out: impl Write + Send + 'static, err: impl Write + Send + 'static) -> Self {
-        Self { out: Arc::new(Mutex::new(out)), err: Arc::new(Mutex::new(err)), interactive: false, shows_output: false }
+        Self { out: Arc::new(Mutex::new(out)), err: Arc::new(Mutex::new(err)), interactive: false, stdout_is_terminal: false }
     }
 
-    /// Writes to stdout as it is.
+    /// Writes raw bytes to stdout and flushes.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Failure::ClosedPipe`] or [`Failure::ClosedTerminal`] if the reader is gone, and
+    /// [`Failure::Usage`] for other I/O errors.
     pub fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut out = self.out.lock().unwrap_or_else(PoisonError::into_inner);
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::ClosedPipe,
-            _ if self.shows_output && error.raw_os_error() == Some(HUNG_UP) => Failure::ClosedTerminal,
+            _ if self.stdout_is_terminal && error.raw_os_error() == Some(EIO) => Failure::ClosedTerminal,
             _ => Failure::usage(format!("cannot write to standard output: {error}")),
         })
     }
 
-    /// One line on stdout.
+    /// Writes a line to stdout.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::write`].
     pub fn line(&self, text: &str) -> Result<(), Failure> {
         self.write(format!("{text}\n").as_bytes())
     }
 
-    /// Tells on stdout what was done. Who reads no further, as `head` and `grep -q`, stops no verb that changes something or waits.
+    /// Writes a result to stdout, ignoring a broken pipe so that `head` or `grep -q` cannot abort a
+    /// command halfway.
+    ///
+    /// # Errors
+    ///
+    /// Fails on any other write error.
     pub fn report(&self, text: &str) -> Result<(), Failure> {
         match self.write(text.as_bytes()) {
             Err(Failure::ClosedPipe) => Ok(()),
-            written => written,
+            result => result,
         }
     }
 
-    /// One line on stderr. A closed stderr is no reason to stop.
+    /// Writes a line to stderr, ignoring errors.
     pub fn error(&self, text: &str) {
         let mut err = self.err.lock().unwrap_or_else(PoisonError::into_inner);
         let _ = writeln!(err, "{text}");

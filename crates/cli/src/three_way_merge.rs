@@ -1,15 +1,15 @@
-//! Client-side apply: what was applied last, what is wanted now and what the server has -> a merge patch.
+//! The three-way merge behind client-side apply.
 //!
-//! In: three objects. Out: an RFC 7396 patch from the live object to the wanted state. Never: I/O; drops what others added and we never
-//! owned. Lists of named things (containers, env, volumes …) are merged by key (spec/api.md 6.9); finalizers as a set; all other
-//! lists are replaced.
+//! Computes an RFC 7396 patch from the last applied, desired and live objects, preserving fields
+//! added by other clients. Lists such as `containers` and `env` are merged by key
+//! (spec/api.md 6.9), finalizers are merged as a set, and all other lists are replaced.
 
 use serde_json::{Map, Value};
 
-/// The annotation that keeps what was applied last.
+/// The annotation that stores the last applied manifest.
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Lists whose elements are told apart by a key: field name, key. The schema's strategic merge keys that manifests use.
+/// List fields and their candidate strategic merge keys.
 const KEYED_LISTS: [(&str, &[&str]); 14] = [
     ("containers", &["name"]),
     ("initContainers", &["name"]),
@@ -27,10 +27,11 @@ const KEYED_LISTS: [(&str, &[&str]); 14] = [
     ("ownerReferences", &["uid"]),
 ];
 
-/// The manifest as it is kept in the annotation: without the annotation itself, keys sorted, compact, with a newline.
+/// Serializes a manifest for the last-applied annotation: compact, with sorted keys and a trailing
+/// newline, and without the annotation itself.
 pub fn last_applied_text(manifest: &Value) -> String {
-    let mut bare = manifest.clone();
-    if let Some(metadata) = bare["metadata"].as_object_mut() {
+    let mut stripped = manifest.clone();
+    if let Some(metadata) = stripped["metadata"].as_object_mut() {
         let annotations = metadata.entry("annotations").or_insert_with(|| Value::Object(Map::new()));
         if annotations.is_null() {
             *annotations = Value::Object(Map::new());
@@ -39,52 +40,53 @@ pub fn last_applied_text(manifest: &Value) -> String {
             annotations.remove(LAST_APPLIED);
         }
     }
-    format!("{}\n", crate::output::json::compact(&bare))
+    format!("{}\n", crate::output::json::compact(&stripped))
 }
 
-/// The same value with the keys of all objects in alphabetical order.
-pub fn sorted(value: &Value) -> Value {
+/// Returns a copy of `value` with all object keys sorted.
+pub fn sort_keys(value: &Value) -> Value {
     match value {
         Value::Object(map) => {
             let mut keys: Vec<_> = map.iter().collect();
             keys.sort_by(|a, b| a.0.cmp(b.0));
-            Value::Object(keys.into_iter().map(|(k, v)| (k.clone(), sorted(v))).collect())
+            Value::Object(keys.into_iter().map(|(k, v)| (k.clone(), sort_keys(v))).collect())
         }
-        Value::Array(items) => Value::Array(items.iter().map(sorted).collect()),
+        Value::Array(items) => Value::Array(items.iter().map(sort_keys).collect()),
         other => other.clone(),
     }
 }
 
-/// The patch that brings `live` to what `wanted` says, taking away what only `last` said. `{}` when nothing is to do.
-pub fn patch(last: &Value, wanted: &Value, live: &Value) -> Value {
-    diff(live, &merge(last, wanted, live))
+/// Returns the patch that updates `live` to `desired` and removes fields that were dropped since
+/// `last`. The patch is `{}` if nothing changes.
+pub fn patch(last: &Value, desired: &Value, live: &Value) -> Value {
+    diff(live, &merge(last, desired, live))
 }
 
-fn merge(last: &Value, wanted: &Value, live: &Value) -> Value {
-    let (Value::Object(wanted), Value::Object(live)) = (wanted, live) else { return without_nulls(wanted) };
+fn merge(last: &Value, desired: &Value, live: &Value) -> Value {
+    let (Value::Object(desired), Value::Object(live)) = (desired, live) else { return without_nulls(desired) };
     let empty = Map::new();
     let last = last.as_object().unwrap_or(&empty);
     let mut result = live.clone();
-    for key in last.keys().filter(|key| !wanted.contains_key(*key)) {
-        if let Some(Value::Array(now)) = result.remove(key).filter(|_| key == "finalizers") {
-            result.insert(key.clone(), merge_set(&last[key], &[], &now));
+    for key in last.keys().filter(|key| !desired.contains_key(*key)) {
+        if let Some(Value::Array(current)) = result.remove(key).filter(|_| key == "finalizers") {
+            result.insert(key.clone(), merge_set(&last[key], &[], &current));
         }
     }
-    for (key, value) in wanted {
-        // An explicit null asks for the server's own value.
+    for (key, value) in desired {
+        // An explicit null resets the field to its default.
         if value.is_null() {
             result.remove(key);
             continue;
         }
-        let before = last.get(key).unwrap_or(&Value::Null);
+        let previous = last.get(key).unwrap_or(&Value::Null);
         let merged = match (value, live.get(key)) {
             (_, None) => without_nulls(value),
-            (Value::Array(value), Some(Value::Array(now))) if key == "finalizers" => merge_set(before, value, now),
-            (Value::Array(value), Some(Value::Array(now))) => match list_key(key, value, now) {
-                Some(list_key) => merge_list(list_key, before, value, now),
+            (Value::Array(value), Some(Value::Array(current))) if key == "finalizers" => merge_set(previous, value, current),
+            (Value::Array(value), Some(Value::Array(current))) => match list_key(key, value, current) {
+                Some(list_key) => merge_list(list_key, previous, value, current),
                 None => without_nulls(&Value::Array(value.clone())),
             },
-            (value, Some(now)) => merge(before, value, now),
+            (value, Some(current)) => merge(previous, value, current),
         };
         result.insert(key.clone(), merged);
     }
@@ -99,39 +101,39 @@ fn without_nulls(value: &Value) -> Value {
     }
 }
 
-/// The key of a keyed list, when all elements on both sides have it and it is unique among the wanted ones.
-fn list_key(field: &str, wanted: &[Value], live: &[Value]) -> Option<&'static str> {
+/// Returns the merge key of a list, if it is present and unique in both versions.
+fn list_key(field: &str, desired: &[Value], live: &[Value]) -> Option<&'static str> {
     let (_, keys) = KEYED_LISTS.iter().find(|(name, _)| *name == field)?;
     let unique =
         |items: &[Value], key: &str| items.iter().enumerate().all(|(n, item)| items[..n].iter().all(|other| other[key] != item[key]));
     keys.iter().copied().find(|key| {
-        wanted.iter().chain(live).all(|item| item.get(key).is_some_and(|v| !v.is_null())) && unique(wanted, key) && unique(live, key)
+        desired.iter().chain(live).all(|item| item.get(key).is_some_and(|v| !v.is_null())) && unique(desired, key) && unique(live, key)
     })
 }
 
-/// Wanted elements in wanted order, merged into the live ones; then those that others added.
-fn merge_list(key: &str, last: &Value, wanted: &[Value], live: &[Value]) -> Value {
+/// Merges a keyed list: the desired elements in order, followed by those added by other clients.
+fn merge_list(key: &str, last: &Value, desired: &[Value], live: &[Value]) -> Value {
     let find = |items: &[Value], item: &Value| items.iter().find(|other| other[key] == item[key]).cloned();
     let last: &[Value] = last.as_array().map_or(&[], Vec::as_slice);
     let mut result = Vec::new();
-    for item in wanted {
-        let before = find(last, item).unwrap_or(Value::Null);
+    for item in desired {
+        let previous = find(last, item).unwrap_or(Value::Null);
         result.push(match find(live, item) {
-            Some(now) => merge(&before, item, &now),
+            Some(current) => merge(&previous, item, &current),
             None => without_nulls(item),
         });
     }
-    result.extend(live.iter().filter(|item| find(wanted, item).is_none() && find(last, item).is_none()).cloned());
+    result.extend(live.iter().filter(|item| find(desired, item).is_none() && find(last, item).is_none()).cloned());
     Value::Array(result)
 }
 
-/// The live elements but those that only `last` said, then the new ones.
-fn merge_set(last: &Value, wanted: &[Value], live: &[Value]) -> Value {
-    let stays = |item: &&Value| wanted.contains(item) || !last.as_array().is_some_and(|last| last.contains(item));
-    live.iter().filter(stays).chain(wanted.iter().filter(|item| !live.contains(item))).cloned().collect()
+/// Removes the live elements that were dropped since `last`, and appends new ones.
+fn merge_set(last: &Value, desired: &[Value], live: &[Value]) -> Value {
+    let keep = |item: &&Value| desired.contains(item) || !last.as_array().is_some_and(|last| last.contains(item));
+    live.iter().filter(keep).chain(desired.iter().filter(|item| !live.contains(item))).cloned().collect()
 }
 
-/// RFC 7396: the patch that makes `from` into `to`.
+/// Returns the RFC 7396 patch from `from` to `to`.
 fn diff(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
     let mut patch = Map::new();
@@ -159,23 +161,23 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn cases() {
+    fn computes_patches() {
         let pod = |containers: Value| json!({"spec": {"containers": containers}});
-        for (name, last, wanted, live, expected) in [
+        for (name, last, desired, live, expected) in [
             ("nothing to do", json!({"a": 1}), json!({"a": 1}), json!({"a": 1, "b": 2}), json!({})),
             ("a change", json!({"a": 1}), json!({"a": 2}), json!({"a": 1, "b": 2}), json!({"a": 2})),
             ("an addition", json!({}), json!({"a": {"b": 1}}), json!({"a": {"c": 2}}), json!({"a": {"b": 1}})),
-            ("a removal of ours", json!({"a": 1, "b": 1}), json!({"a": 1}), json!({"a": 1, "b": 1}), json!({"b": null})),
-            ("others' fields stay", json!({"a": 1}), json!({"a": 1}), json!({"a": 1, "status": {"x": 1}}), json!({})),
+            ("an applied field is removed", json!({"a": 1, "b": 1}), json!({"a": 1}), json!({"a": 1, "b": 1}), json!({"b": null})),
+            ("unowned fields are preserved", json!({"a": 1}), json!({"a": 1}), json!({"a": 1, "status": {"x": 1}}), json!({})),
             ("removed by us and already gone", json!({"b": 1}), json!({}), json!({}), json!({})),
             ("changed back", json!({"a": 1}), json!({"a": 1}), json!({"a": 5}), json!({"a": 1})),
-            ("a null asks for removal", json!({}), json!({"a": null}), json!({"a": 5}), json!({"a": null})),
+            ("null removes a field", json!({}), json!({"a": null}), json!({"a": 5}), json!({"a": null})),
             ("a null that has nothing to remove", json!({}), json!({"a": null, "b": {"c": null}}), json!({}), json!({"b": {}})),
             ("plain lists are replaced", json!({"l": [1]}), json!({"l": [1, 2]}), json!({"l": [1]}), json!({"l": [1, 2]})),
             ("an emptied map", json!({"m": {"x": 1}}), json!({"m": {}}), json!({"m": {"x": 1, "y": 2}}), json!({"m": {"x": null}})),
-            ("an object in place of a word", json!({"a": "x"}), json!({"a": {"b": 1}}), json!({"a": "x"}), json!({"a": {"b": 1}})),
+            ("an object replaces a string", json!({"a": "x"}), json!({"a": {"b": 1}}), json!({"a": "x"}), json!({"a": {"b": 1}})),
             (
-                "defaults in containers are no difference",
+                "container defaults are not a change",
                 pod(json!([{"name": "c", "image": "i"}])),
                 pod(json!([{"name": "c", "image": "i"}])),
                 pod(json!([{"name": "c", "image": "i", "imagePullPolicy": "Always"}])),
@@ -189,7 +191,7 @@ mod tests {
                 pod(json!([{"name": "c", "image": "j", "imagePullPolicy": "Always"}, {"name": "injected", "image": "x"}])),
             ),
             (
-                "a container of ours goes",
+                "an applied container is removed",
                 pod(json!([{"name": "a"}, {"name": "b"}])),
                 pod(json!([{"name": "a"}])),
                 pod(json!([{"name": "a"}, {"name": "b"}])),
@@ -203,7 +205,7 @@ mod tests {
                 json!({}),
             ),
         ] {
-            assert_eq!(patch(&last, &wanted, &live), expected, "{name}");
+            assert_eq!(patch(&last, &desired, &live), expected, "{name}");
         }
     }
 
@@ -244,18 +246,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn applying_twice_changes_nothing_more(last in object(), wanted in object(), live in object()) {
+        fn apply_is_idempotent(last in object(), desired in object(), live in object()) {
             let mut result = live.clone();
-            apply_patch(&mut result, &patch(&last, &wanted, &live));
-            prop_assert_eq!(patch(&wanted, &wanted, &result), json!({}));
+            apply_patch(&mut result, &patch(&last, &desired, &live));
+            prop_assert_eq!(patch(&desired, &desired, &result), json!({}));
         }
     }
 
     #[test]
-    fn finalizers_of_others_stay() {
-        let with = |names: &[&str]| serde_json::json!({"finalizers": names});
-        assert_eq!(patch(&with(&["a"]), &with(&["a"]), &with(&["a", "other"])), serde_json::json!({}));
-        assert_eq!(patch(&with(&["a"]), &with(&["b"]), &with(&["a", "other"])), with(&["other", "b"]));
-        assert_eq!(patch(&with(&["a"]), &serde_json::json!({}), &with(&["a", "other"])), with(&["other"]));
+    fn preserves_finalizers_of_other_clients() {
+        let with_finalizers = |names: &[&str]| serde_json::json!({"finalizers": names});
+        assert_eq!(patch(&with_finalizers(&["a"]), &with_finalizers(&["a"]), &with_finalizers(&["a", "other"])), serde_json::json!({}));
+        assert_eq!(patch(&with_finalizers(&["a"]), &with_finalizers(&["b"]), &with_finalizers(&["a", "other"])), with_finalizers(&["other", "b"]));
+        assert_eq!(patch(&with_finalizers(&["a"]), &serde_json::json!({}), &with_finalizers(&["a", "other"])), with_finalizers(&["other"]));
     }
 }

@@ -1,45 +1,48 @@
-//! List, then watch for ever: the present state first, then every change, through lost connections and expired versions.
-//!
-//! In: a collection's path with selectors. Out: a stream of changes. Never: polls; gives up before its named number of failures in a row.
+//! A list-and-watch stream that recovers from lost connections and expired resource versions.
 
 use crate::client::{Event, JSON, Server, with_query};
 use crate::error::Failure;
-use crate::limits::{LIST_PAGE, RECONNECT_ATTEMPTS, RECONNECT_PAUSE, WATCH_SILENCE};
+use crate::limits::{LIST_PAGE_SIZE, RECONNECT_ATTEMPTS, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT};
 use futures::{Stream, StreamExt, stream};
 use serde_json::Value;
 use std::{collections::VecDeque, pin::Pin};
 
-/// What a follower learns.
+/// An item of a [`follow`] stream.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Everything there is at this moment; comes first and after every gap.
+    /// The full current state. Sent first and after every relist.
     Listed(Vec<Value>),
     Changed(Value),
     Deleted(Value),
 }
 
-/// All pages of a list. Items get the apiVersion and kind that the server leaves to the list.
+/// Fetches all pages of a list and returns the items, with `apiVersion` and `kind` set, and the
+/// resource version.
+///
+/// # Errors
+///
+/// Fails if a page request fails.
 pub async fn list(server: &Server, path: &str) -> Result<(Vec<Value>, String), Failure> {
     let mut items = Vec::new();
-    let mut next = String::new();
+    let mut continue_token = String::new();
     loop {
-        let page = server.get(&with_query(path, &[("limit", &LIST_PAGE.to_string()), ("continue", &next)])).await?;
+        let page = server.get(&with_query(path, &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)])).await?;
         let kind = page["kind"].as_str().unwrap_or_default();
         let kind = kind.strip_suffix("List").unwrap_or(kind).to_string();
         let api_version = page["apiVersion"].as_str().unwrap_or_default().to_string();
         let version = page["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_string();
         for item in page["items"].as_array().into_iter().flatten() {
-            items.push(typed(item.clone(), &api_version, &kind));
+            items.push(with_type_meta(item.clone(), &api_version, &kind));
         }
-        next = page["metadata"]["continue"].as_str().unwrap_or_default().to_string();
-        if next.is_empty() {
+        continue_token = page["metadata"]["continue"].as_str().unwrap_or_default().to_string();
+        if continue_token.is_empty() {
             return Ok((items, version));
         }
     }
 }
 
-/// apiVersion and kind first, as every printed object starts.
-pub fn typed(item: Value, api_version: &str, kind: &str) -> Value {
+/// Adds `apiVersion` and `kind` to a list item that lacks them.
+pub fn with_type_meta(item: Value, api_version: &str, kind: &str) -> Value {
     if item["kind"].is_string() {
         return item;
     }
@@ -57,16 +60,18 @@ type Watch = Pin<Box<dyn Stream<Item = Result<Event, Failure>> + Send>>;
 struct State {
     server: Server,
     path: String,
-    /// None: list first.
+    /// `None` if a list is needed before watching.
     version: Option<String>,
     watch: Option<Watch>,
     ready: VecDeque<Change>,
     failures: u32,
-    /// The open watch has brought an event.
-    fruitful: bool,
+    /// The current watch has delivered at least one event.
+    received_event: bool,
 }
 
-/// Follows a collection (`path` may carry selectors).
+/// Lists and then watches a collection. `path` may include selectors.
+///
+/// The stream fails on a non-retryable error or after `RECONNECT_ATTEMPTS` consecutive retries.
 pub fn follow(server: &Server, path: &str) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
     let state = State {
         server: server.clone(),
@@ -75,7 +80,7 @@ pub fn follow(server: &Server, path: &str) -> impl Stream<Item = Result<Change, 
         watch: None,
         ready: VecDeque::new(),
         failures: 0,
-        fruitful: true,
+        received_event: true,
     };
     stream::try_unfold(state, |mut state| async move {
         loop {
@@ -96,7 +101,7 @@ impl State {
                     self.version = Some(version);
                     self.ready.push_back(Change::Listed(items));
                 }
-                Err(failure) => self.failed(failure).await?,
+                Err(failure) => self.handle_failure(failure).await?,
             }
             return Ok(());
         };
@@ -105,17 +110,17 @@ impl State {
             match self.server.watch(&path, JSON).await {
                 Ok(watch) => {
                     self.watch = Some(Box::pin(watch));
-                    self.fruitful = false;
+                    self.received_event = false;
                 }
-                Err(failure) => self.failed(failure).await?,
+                Err(failure) => self.handle_failure(failure).await?,
             }
             return Ok(());
         };
-        // Silence is taken for the end: a server whose machine is gone closes nothing.
-        match tokio::time::timeout(WATCH_SILENCE, watch.next()).await.unwrap_or(None) {
+        // Reconnect after a long silence, because a dead host never closes the connection.
+        match tokio::time::timeout(WATCH_IDLE_TIMEOUT, watch.next()).await.unwrap_or(None) {
             Some(Ok(event)) => {
                 self.failures = 0;
-                self.fruitful = true;
+                self.received_event = true;
                 let (object, change) = match event {
                     Event::Bookmark(object) => (object, None),
                     Event::Added(object) | Event::Modified(object) => (object.clone(), Some(Change::Changed(object))),
@@ -128,23 +133,24 @@ impl State {
             }
             Some(Err(failure)) => {
                 self.watch = None;
-                self.failed(failure).await?;
+                self.handle_failure(failure).await?;
             }
-            // Servers end watches now and then; go on where it stopped.
+            // Servers close watches periodically. Resume from the last version.
             None => {
                 self.watch = None;
-                if !self.fruitful {
-                    tokio::time::sleep(RECONNECT_PAUSE).await;
+                if !self.received_event {
+                    tokio::time::sleep(RECONNECT_DELAY).await;
                 }
             }
         }
         Ok(())
     }
 
-    /// 410: list again. Lost connections and overload: again after a pause. Everything else is final.
-    async fn failed(&mut self, failure: Failure) -> Result<(), Failure> {
+    /// Schedules a relist after a 410 and waits after other retryable errors. All remaining errors
+    /// are returned.
+    async fn handle_failure(&mut self, failure: Failure) -> Result<(), Failure> {
         self.failures += 1;
-        if !failure.passes() || self.failures > RECONNECT_ATTEMPTS {
+        if !failure.is_retryable() || self.failures > RECONNECT_ATTEMPTS {
             return Err(failure);
         }
         if failure.code() == 410 {
@@ -153,7 +159,7 @@ impl State {
                 return Ok(());
             }
         }
-        tokio::time::sleep(RECONNECT_PAUSE).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
         Ok(())
     }
 }

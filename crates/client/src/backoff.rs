@@ -1,6 +1,4 @@
-//! Exponential delays without jitter, so that a run can be replayed.
-//!
-//! In: how often something failed in a row. Out: how long to wait. Never: sleeps; the caller does.
+//! Exponential backoff. There is no jitter, so that simulations are reproducible.
 
 use std::time::Duration;
 
@@ -9,19 +7,20 @@ use std::time::Duration;
 pub struct RetryLimits {
     /// Delay after the first failure.
     pub base: Duration,
-    /// No delay is longer.
+    /// Maximum delay.
     pub cap: Duration,
 }
 
 impl RetryLimits {
-    /// The delay after `failures` earlier failures in a row: `base * 2^failures`, at most `cap`.
+    /// Returns `base * 2^failures`, limited to `cap`. `failures` counts earlier consecutive
+    /// failures.
     pub fn delay(&self, failures: u32) -> Duration {
         let factor = 1u32.checked_shl(failures).unwrap_or(u32::MAX);
         self.base.checked_mul(factor).unwrap_or(self.cap).min(self.cap)
     }
 }
 
-/// Counts failures in a row and tells the next delay.
+/// Tracks consecutive failures and computes the next delay.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     limits: RetryLimits,
@@ -29,17 +28,19 @@ pub struct Backoff {
 }
 
 impl Backoff {
+    /// Creates a backoff with no recorded failures.
     pub fn new(limits: RetryLimits) -> Self {
         Backoff { limits, failures: 0 }
     }
 
-    /// Counts one more failure and answers with the delay before the next try.
+    /// Records a failure and returns the delay before the next attempt.
     pub fn fail(&mut self) -> Duration {
         let delay = self.limits.delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         delay
     }
 
+    /// Resets the delay after a success.
     pub fn reset(&mut self) {
         self.failures = 0;
     }
@@ -59,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_starts_over() {
+    fn reset_restores_base_delay() {
         let mut backoff = Backoff::new(RetryLimits { base: Duration::from_secs(1), cap: Duration::from_secs(10) });
         assert_eq!(backoff.fail(), Duration::from_secs(1));
         assert_eq!(backoff.fail(), Duration::from_secs(2));

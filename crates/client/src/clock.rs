@@ -1,20 +1,22 @@
-//! Time as a value. This crate reads the machine's clock nowhere else; `clippy.toml` forbids it outside of such adapters.
+//! A wall clock abstraction that tests and simulations can replace.
 //!
-//! In: nothing. Out: timestamps, through a trait that tests and simulations implement. Never: a timer; those are tokio's, which tests can
-//! pause.
+//! `clippy.toml` forbids reading the system clock outside such adapters. Timers use tokio's clock,
+//! which tests can pause.
 
 use jiff::Timestamp;
 
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync + 'static {
+    /// Returns the current time.
     fn now(&self) -> Timestamp;
 }
 
-/// The machine's clock.
+/// The system's wall clock.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemClock;
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods)] // The named adapter: everything else takes a Clock.
+    #[allow(clippy::disallowed_methods)] // All other code reads the time through `Clock`.
     fn now(&self) -> Timestamp {
         Timestamp::now()
     }

@@ -1,9 +1,8 @@
-//! Tells when the clock was set, or the machine slept: due times that were turned into delays are wrong then.
+//! Detects wall clock jumps, caused by setting the clock or suspending the host.
 //!
-//! In: the clock, tokio's time. Out: by how much they went apart. Never: a jump for what is corrected little by little.
-//!
-//! Timers stand still while a machine sleeps, and know nothing of a clock that is set. What was to happen at nine o'clock would come as
-//! much later as a laptop was closed in between: a CronJob of each morning would run every third day.
+//! Monotonic timers stop during suspend and ignore clock changes, so delays computed from
+//! wall-clock deadlines must be recomputed after a jump. Otherwise a CronJob on a laptop would be
+//! late by however long the laptop slept.
 
 use std::time::Duration;
 
@@ -12,19 +11,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::clock::Clock;
 
-/// How often the clock is compared with the timers; a node agent's timers for a time of the clock are no longer.
-pub const CLOCK_LOOK_PERIOD: Duration = Duration::from_secs(30);
-/// By how much the two may differ.
-pub const CLOCK_DIFFERENCE: Duration = Duration::from_secs(5);
+/// How often the wall clock is compared with the monotonic clock. Also caps the node agent's timers
+/// for wall-clock deadlines.
+pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The largest difference between the clocks that does not count as a jump.
+pub const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(5);
 
-/// Resolves when the clock has gone on by another time than the timers. Out: by how much more.
-pub async fn jump(clock: &dyn Clock) -> SignedDuration {
-    let (time, begun) = (clock.now(), Instant::now());
+/// Waits until the wall clock diverges from the monotonic clock and returns the offset, positive
+/// for a forward jump.
+pub async fn wait_for_jump(clock: &dyn Clock) -> SignedDuration {
+    let (wall_start, start) = (clock.now(), Instant::now());
     loop {
-        sleep(CLOCK_LOOK_PERIOD).await;
-        let passed = SignedDuration::try_from(begun.elapsed()).unwrap_or(SignedDuration::MAX);
-        let difference = clock.now().duration_since(time).saturating_sub(passed);
-        if difference.unsigned_abs() > CLOCK_DIFFERENCE {
+        sleep(CLOCK_CHECK_INTERVAL).await;
+        let elapsed = SignedDuration::try_from(start.elapsed()).unwrap_or(SignedDuration::MAX);
+        let difference = clock.now().duration_since(wall_start).saturating_sub(elapsed);
+        if difference.unsigned_abs() > MAX_CLOCK_DRIFT {
             return difference;
         }
     }
@@ -40,32 +41,32 @@ mod tests {
 
     use super::*;
 
-    /// Goes with tokio's time, but for what it has leapt.
-    struct Leaping {
-        begun: Instant,
-        leapt: AtomicI64,
+    /// Follows tokio's clock with an adjustable offset in seconds.
+    struct OffsetClock {
+        start: Instant,
+        offset: AtomicI64,
     }
 
-    impl Clock for Leaping {
+    impl Clock for OffsetClock {
         fn now(&self) -> Timestamp {
-            let passed = SignedDuration::try_from(self.begun.elapsed()).unwrap();
-            let leapt = SignedDuration::from_secs(self.leapt.load(Ordering::Relaxed));
-            Timestamp::from_second(1_800_000_000).unwrap().checked_add(passed + leapt).unwrap()
+            let elapsed = SignedDuration::try_from(self.start.elapsed()).unwrap();
+            let offset = SignedDuration::from_secs(self.offset.load(Ordering::Relaxed));
+            Timestamp::from_second(1_800_000_000).unwrap().checked_add(elapsed + offset).unwrap()
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn jumps_are_told_once() {
-        let clock = Leaping { begun: Instant::now(), leapt: AtomicI64::new(0) };
-        let mut next = Box::pin(jump(&clock));
-        // (seconds that the clock leaps, seconds that are told): small leaps add up.
+    async fn reports_each_jump_once() {
+        let clock = OffsetClock { start: Instant::now(), offset: AtomicI64::new(0) };
+        let mut next = Box::pin(wait_for_jump(&clock));
+        // (clock step, expected jump) in seconds. Small steps accumulate.
         let rows = [(0, None), (4, None), (4, Some(8)), (0, None), (8 * 3600, Some(8 * 3600)), (0, None), (-3600, Some(-3600)), (0, None)];
-        for (leap, expected) in rows {
-            clock.leapt.fetch_add(leap, Ordering::Relaxed);
-            let told = timeout(3 * CLOCK_LOOK_PERIOD, &mut next).await.ok();
-            assert_eq!(told.map(|by| by.as_secs()), expected, "after {leap} s");
-            if told.is_some() {
-                next = Box::pin(jump(&clock));
+        for (step, expected) in rows {
+            clock.offset.fetch_add(step, Ordering::Relaxed);
+            let detected = timeout(3 * CLOCK_CHECK_INTERVAL, &mut next).await.ok();
+            assert_eq!(detected.map(|offset| offset.as_secs()), expected, "after {step} s");
+            if detected.is_some() {
+                next = Box::pin(wait_for_jump(&clock));
             }
         }
     }

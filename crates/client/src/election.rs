@@ -1,8 +1,8 @@
-//! Leader election over a Lease, as client-go does it: many candidates, at most one works.
+//! Lease-based leader election, compatible with client-go.
 //!
-//! In: a Lease, an identity that no other candidate has, work. Out: the work, run while the Lease is held and dropped when it may be lost.
-//! Never: trusts the clock of another machine; a candidate counts for itself how long a record has not changed. No jitter, so that a run
-//! can be replayed.
+//! The leader's work is dropped as soon as the Lease may be lost. Candidates measure a record's age
+//! with their own monotonic clock, so clock skew between hosts does not matter. Retries have no
+//! jitter, which keeps simulations reproducible.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,19 +16,20 @@ use kube::{Client, Error};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::clock::Clock;
-use crate::error_log::{Told, is_ordinary, plain};
+use crate::error_log::{RecentErrors, is_stale_cache_error, format_api_error};
 
-/// How long a record that does not change keeps others away.
+/// How long candidates wait after the last observed renewal before taking over.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);
-/// A leader that could not renew for so long stops; shorter than `LEASE_DURATION`, so that it has stopped before another begins.
+/// How long a leader keeps working without a renewal. Shorter than `LEASE_DURATION`, so it stops
+/// before a successor starts.
 pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-/// Between two tries of anybody.
+/// Delay between attempts to acquire or renew the Lease.
 pub const RETRY_PERIOD: Duration = Duration::from_secs(2);
-/// How long one try to renew may take: a connection that has died silently must leave time for another.
+/// Timeout for one renewal, short enough to allow a retry after a dead connection.
 pub const RENEW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-const NO_ANSWER: &str = "no answer in time";
+const TIMEOUT_MESSAGE: &str = "request timed out";
 
-/// How long a candidate waits and holds. `default()` is what everybody uses who contends on a foreign server.
+/// Election timing. The defaults match those of upstream components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// See [`LEASE_DURATION`]; whole seconds.
@@ -51,33 +52,35 @@ impl Timing {
     }
 }
 
-/// What a candidate last saw in the Lease, and since when (by a clock of its own that does not jump).
+/// The last observed Lease record, and when it was first seen on the local monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Observation {
     record: Option<LeaseSpec>,
     since: Duration,
 }
 
-/// What a candidate does about a Lease.
+/// A candidate's next action.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Claim {
-    /// Write this record.
+    /// Acquire or renew the Lease by writing this record.
     Hold(LeaseSpec),
-    /// Somebody else holds it.
+    /// Another candidate holds the Lease.
     Wait,
 }
 
 impl Observation {
-    /// A record that has changed is a sign of life of its holder.
-    pub fn see(&mut self, record: &LeaseSpec, now: Duration) {
+    /// Records the Lease's state. Any change restarts the expiry timer.
+    pub fn observe(&mut self, record: &LeaseSpec, now: Duration) {
         if self.record.as_ref() != Some(record) {
             *self = Observation { record: Some(record.clone()), since: now };
         }
     }
 
-    /// `now`: by the same clock as in `see`; `time`: what is written down for people to read.
+    /// Decides whether `identity` may hold the Lease for `seconds`.
+    ///
+    /// `now` uses the same clock as [`Self::observe`]. `time` is only written to the record.
     pub fn claim(&self, identity: &str, seconds: i32, now: Duration, time: Timestamp) -> Claim {
-        let renewed = |acquired: Option<MicroTime>, transitions: i32| {
+        let hold = |acquired: Option<MicroTime>, transitions: i32| {
             Claim::Hold(LeaseSpec {
                 holder_identity: Some(identity.to_owned()),
                 lease_duration_seconds: Some(seconds),
@@ -87,130 +90,138 @@ impl Observation {
                 ..LeaseSpec::default()
             })
         };
-        let Some(record) = &self.record else { return renewed(None, 0) };
+        let Some(record) = &self.record else { return hold(None, 0) };
         let transitions = record.lease_transitions.unwrap_or(0);
         let holder = record.holder_identity.as_deref().unwrap_or_default();
         if holder == identity {
-            return renewed(record.acquire_time.clone(), transitions);
+            return hold(record.acquire_time.clone(), transitions);
         }
-        let good_for = Duration::from_secs(u64::try_from(record.lease_duration_seconds.unwrap_or(seconds)).unwrap_or(0));
-        if !holder.is_empty() && now < self.since.saturating_add(good_for) {
+        let lease_duration = Duration::from_secs(u64::try_from(record.lease_duration_seconds.unwrap_or(seconds)).unwrap_or(0));
+        if !holder.is_empty() && now < self.since.saturating_add(lease_duration) {
             return Claim::Wait;
         }
-        renewed(None, transitions.saturating_add(1))
+        hold(None, transitions.saturating_add(1))
     }
 }
 
-/// One candidate.
+/// A candidate in a leader election.
 pub struct Elector {
     api: Api<Lease>,
     name: String,
     identity: String,
     clock: Arc<dyn Clock>,
-    begun: Instant,
+    start: Instant,
     timing: Timing,
-    told: Told,
+    recent_errors: RecentErrors,
 }
 
 impl Elector {
+    /// Creates a candidate for the Lease `namespace/name`. `identity` must be unique among
+    /// candidates.
     pub fn new(client: &Client, namespace: &str, name: &str, identity: String, clock: Arc<dyn Clock>) -> Self {
         Elector {
             api: Api::namespaced(client.clone(), namespace),
             name: name.to_owned(),
             identity,
             clock,
-            begun: Instant::now(),
+            start: Instant::now(),
             timing: Timing::default(),
-            told: Told::default(),
+            recent_errors: RecentErrors::default(),
         }
     }
 
-    /// The same with other times; all candidates of a Lease should have the same.
+    /// Overrides the timing. All candidates for a Lease should use the same values.
     pub fn with_timing(self, timing: Timing) -> Self {
         Elector { timing, ..self }
     }
 
-    /// Waits for the Lease, then runs the work for as long as it is held. None: it was lost, and the work was dropped.
+    /// Acquires the Lease and runs `work` while holding it. If the Lease is lost, drops `work` and
+    /// returns `None`.
     pub async fn lead<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut observed = Observation::default();
-        let held = self.acquire(&mut observed).await;
-        tracing::info!(lease = self.name, identity = self.identity, "leading");
+        let renewed_at = self.acquire(&mut observed).await;
+        tracing::info!(lease = self.name, identity = self.identity, "acquired the leader lease");
         tokio::select! {
             biased;
-            () = self.hold(&mut observed, held) => {
-                tracing::warn!(lease = self.name, identity = self.identity, "the lease is lost");
+            () = self.hold(&mut observed, renewed_at) => {
+                tracing::warn!(lease = self.name, identity = self.identity, "lost the leader lease");
                 None
             }
             result = work => Some(result),
         }
     }
 
-    /// Gives the Lease to the next candidate at once, if it is still this one's. For a leader that ends in good order, after its work has.
+    /// Releases the Lease, if still held, so that another candidate can take over immediately. Call
+    /// this after the work has stopped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Lease cannot be read or updated.
     pub async fn release(&self) -> Result<(), Error> {
         let Some(lease) = self.api.get_opt(&self.name).await? else { return Ok(()) };
         let spec = lease.spec.clone().unwrap_or_default();
         if spec.holder_identity.as_deref() != Some(&self.identity) {
             return Ok(());
         }
-        let free = LeaseSpec { holder_identity: Some(String::new()), lease_duration_seconds: Some(1), ..spec };
-        self.api.replace(&self.name, &PostParams::default(), &Lease { spec: Some(free), ..lease }).await.map(drop)
+        let released = LeaseSpec { holder_identity: Some(String::new()), lease_duration_seconds: Some(1), ..spec };
+        self.api.replace(&self.name, &PostParams::default(), &Lease { spec: Some(released), ..lease }).await.map(drop)
     }
 
-    /// Without rights, or without a server, a candidate would look like one that waits for its turn.
-    fn tell(&self, line: &str) {
-        if !is_ordinary(line) && self.told.is_news(line) {
-            tracing::warn!(lease = self.name, "the lease cannot be read or written; trying again: {line}");
+    /// Logs each distinct error once, so that a failing candidate is not mistaken for a standby.
+    fn log_error(&self, message: &str) {
+        if !is_stale_cache_error(message) && self.recent_errors.insert(message) {
+            tracing::warn!(lease = self.name, "failed to read or update the leader lease; retrying: {message}");
         }
     }
 
-    /// Out: when the request that won was begun.
+    /// Retries until the Lease is acquired and returns the start time of the successful attempt.
     async fn acquire(&self, observed: &mut Observation) -> Instant {
         loop {
-            let begun = Instant::now();
-            match timeout(self.timing.renew, self.contend(observed)).await {
-                Ok(Ok(true)) => return begun,
+            let start = Instant::now();
+            match timeout(self.timing.renew, self.try_acquire_or_renew(observed)).await {
+                Ok(Ok(true)) => return start,
                 Ok(Ok(false)) => {}
-                Ok(Err(error)) => self.tell(&plain(&error)),
-                Err(_) => self.tell(NO_ANSWER),
+                Ok(Err(error)) => self.log_error(&format_api_error(&error)),
+                Err(_) => self.log_error(TIMEOUT_MESSAGE),
             }
             sleep(self.timing.retry).await;
         }
     }
 
-    /// Returns when the Lease may be lost.
-    async fn hold(&self, observed: &mut Observation, mut held: Instant) {
+    /// Renews the Lease, returning as soon as it may be lost.
+    async fn hold(&self, observed: &mut Observation, mut renewed_at: Instant) {
         loop {
-            let left = self.timing.renew.saturating_sub(held.elapsed());
-            if left.is_zero() {
+            let remaining = self.timing.renew.saturating_sub(renewed_at.elapsed());
+            if remaining.is_zero() {
                 return;
             }
-            sleep(self.timing.retry.min(left)).await;
-            let begun = Instant::now();
-            let left = self.timing.renew.saturating_sub(held.elapsed());
-            match timeout(left.min(RENEW_ATTEMPT_TIMEOUT), self.contend(observed)).await {
-                Ok(Ok(true)) => held = begun,
-                // Another one has it.
+            sleep(self.timing.retry.min(remaining)).await;
+            let start = Instant::now();
+            let remaining = self.timing.renew.saturating_sub(renewed_at.elapsed());
+            match timeout(remaining.min(RENEW_ATTEMPT_TIMEOUT), self.try_acquire_or_renew(observed)).await {
+                Ok(Ok(true)) => renewed_at = start,
+                // Another candidate took over.
                 Ok(Ok(false)) => return,
-                Ok(Err(error)) => self.tell(&plain(&error)),
-                Err(_) => self.tell(NO_ANSWER),
+                Ok(Err(error)) => self.log_error(&format_api_error(&error)),
+                Err(_) => self.log_error(TIMEOUT_MESSAGE),
             }
         }
     }
 
-    /// Reads the Lease and writes it if it is this candidate's to write. Out: whether it holds it now.
-    async fn contend(&self, observed: &mut Observation) -> Result<bool, Error> {
+    /// Makes one attempt and returns `true` if this candidate now holds the Lease.
+    async fn try_acquire_or_renew(&self, observed: &mut Observation) -> Result<bool, Error> {
         let lease = self.api.get_opt(&self.name).await?;
         if let Some(lease) = &lease {
-            observed.see(&lease.spec.clone().unwrap_or_default(), self.begun.elapsed());
+            observed.observe(&lease.spec.clone().unwrap_or_default(), self.start.elapsed());
         } else {
             *observed = Observation::default();
         }
-        let Claim::Hold(spec) = observed.claim(&self.identity, self.timing.seconds(), self.begun.elapsed(), self.clock.now()) else {
+        let Claim::Hold(spec) = observed.claim(&self.identity, self.timing.seconds(), self.start.elapsed(), self.clock.now()) else {
             return Ok(false);
         };
-        let written = match lease {
+        let result = match lease {
             Some(lease) => {
-                // On the resourceVersion that was read: of two that try at the same time one fails.
+                // The resource version ensures that only one concurrent update succeeds.
                 self.api.replace(&self.name, &PostParams::default(), &Lease { spec: Some(spec), ..lease }).await
             }
             None => {
@@ -218,12 +229,13 @@ impl Elector {
                 self.api.create(&PostParams::default(), &Lease { metadata, spec: Some(spec) }).await
             }
         };
-        match written {
+        match result {
             Ok(stored) => {
-                observed.see(&stored.spec.unwrap_or_default(), self.begun.elapsed());
+                observed.observe(&stored.spec.unwrap_or_default(), self.start.elapsed());
                 Ok(true)
             }
-            // A conflict is not a loss yet: perhaps it was this candidate's own earlier request that came late. The next read tells.
+            // A conflict may come from this candidate's own delayed request, so let the next read
+            // decide.
             Err(error) => Err(error),
         }
     }
@@ -249,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn who_may_write() {
+    fn claims_only_own_free_or_expired_lease() {
         let time = Timestamp::from_second(1000).unwrap();
-        // (holder, its seconds, seconds since the record changed, transitions of what is written)
+        // (holder, lease seconds, record age in seconds, expected transitions)
         let rows = [
             (None, 15, 0, Some(0)),
             (Some("me"), 15, 0, Some(3)),
@@ -265,8 +277,8 @@ mod tests {
         for (holder, seconds, age, transitions) in rows {
             let mut observation = Observation::default();
             if let Some(holder) = holder {
-                // The time in the record is of another clock and counts for nothing.
-                observation.see(&record(holder, seconds, 5_000_000), Duration::from_secs(100));
+                // The record's timestamp comes from another clock and must be ignored.
+                observation.observe(&record(holder, seconds, 5_000_000), Duration::from_secs(100));
             }
             let claim = observation.claim("me", SECONDS, Duration::from_secs(100 + age), time);
             match (&claim, transitions) {
@@ -284,31 +296,31 @@ mod tests {
     }
 
     proptest! {
-        /// Two candidates, writes conditional on what was read, answers that get lost, reads that are far apart: while one believes that it
-        /// leads (it renewed less than `RENEW_DEADLINE` ago), the other never does.
+        /// Despite lost responses and delays, two candidates are never both within `RENEW_DEADLINE`
+        /// of a successful renewal.
         #[test]
         fn never_two_leaders(steps in prop::collection::vec((0usize..2, 0u64..6, any::<bool>()), 1..200)) {
             let (mut stored, mut version, mut now) = (None::<LeaseSpec>, 0u64, 0u64);
-            let mut seen = [Observation::default(), Observation::default()];
-            let mut held: [Option<u64>; 2] = [None, None];
-            for (who, wait, answered) in steps {
+            let mut observations = [Observation::default(), Observation::default()];
+            let mut renewed_at: [Option<u64>; 2] = [None, None];
+            for (candidate, wait, acknowledged) in steps {
                 now += wait;
-                let (identity, at) = (["a", "b"][who], Duration::from_secs(now));
+                let (identity, elapsed) = (["a", "b"][candidate], Duration::from_secs(now));
                 if let Some(record) = &stored {
-                    seen[who].see(record, at);
+                    observations[candidate].observe(record, elapsed);
                 }
-                if let Claim::Hold(spec) = seen[who].claim(identity, SECONDS, at, Timestamp::from_second(i64::try_from(version).unwrap()).unwrap()) {
+                if let Claim::Hold(spec) = observations[candidate].claim(identity, SECONDS, elapsed, Timestamp::from_second(i64::try_from(version).unwrap()).unwrap()) {
                     version += 1;
                     stored = Some(spec.clone());
-                    if answered {
-                        seen[who].see(&spec, at);
-                        held[who] = Some(now);
+                    if acknowledged {
+                        observations[candidate].observe(&spec, elapsed);
+                        renewed_at[candidate] = Some(now);
                     }
                 } else {
-                    held[who] = None;
+                    renewed_at[candidate] = None;
                 }
-                let leads = |who: usize| held[who].is_some_and(|held| now < held + RENEW_DEADLINE.as_secs());
-                prop_assert!(!(leads(0) && leads(1)), "at {now}: {held:?} {stored:?}");
+                let leads = |candidate: usize| renewed_at[candidate].is_some_and(|renewed_at| now < renewed_at + RENEW_DEADLINE.as_secs());
+                prop_assert!(!(leads(0) && leads(1)), "at {now}: {renewed_at:?} {stored:?}");
             }
         }
     }

@@ -1,7 +1,4 @@
-//! Failed requests as people read them.
-//!
-//! In: an error of `kube`, or one whose text has it. Out: one line, and whether anybody has to read it. Never: the whole Status as Rust
-//! prints it, which `kube` puts behind the server's own words.
+//! Formatting and deduplication of API errors for logs.
 
 use std::{
     collections::VecDeque,
@@ -9,37 +6,38 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// The server's words.
-pub fn plain(error: &impl Display) -> String {
+/// Formats an error without the `Status` debug dump that `kube` appends.
+pub fn format_api_error(error: &impl Display) -> String {
     let text = error.to_string();
     text.split(" (Status {").next().unwrap_or(&text).replace("ApiError: ", "")
 }
 
-/// Whether that is no more than a cache that is behind: the object had changed, or was gone, and the next try knows more. `line`: of
-/// `plain`, which ends with the reason.
-pub fn is_ordinary(line: &str) -> bool {
+/// Returns `true` for Conflict and NotFound errors, which usually mean that a cache is stale.
+/// `line` must come from [`format_api_error`].
+pub fn is_stale_cache_error(line: &str) -> bool {
     line.ends_with(": Conflict") || line.ends_with(": NotFound")
 }
 
-/// Lines that are remembered; beyond that the oldest is news again.
-const TOLD_LINES: usize = 100;
+/// The number of distinct messages to remember.
+const MAX_RECENT_ERRORS: usize = 100;
 
-/// What was told lately: the same fault is told once, however often something is tried again.
+/// Recently logged errors, so that retries do not repeat the same message.
 #[derive(Default)]
-pub struct Told(Mutex<VecDeque<String>>);
+pub struct RecentErrors(Mutex<VecDeque<String>>);
 
-impl Told {
-    pub const fn nothing() -> Self {
-        Told(Mutex::new(VecDeque::new()))
+impl RecentErrors {
+    /// Creates an empty set.
+    pub const fn new() -> Self {
+        RecentErrors(Mutex::new(VecDeque::new()))
     }
 
-    /// Remembers the line. False: it was told already.
-    pub fn is_news(&self, line: &str) -> bool {
+    /// Records `line` and returns `true` if it was not seen recently.
+    pub fn insert(&self, line: &str) -> bool {
         let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.iter().any(|told| told == line) {
+        if lines.iter().any(|recent| recent == line) {
             return false;
         }
-        if lines.len() >= TOLD_LINES {
+        if lines.len() >= MAX_RECENT_ERRORS {
             lines.pop_front();
         }
         lines.push_back(line.to_owned());
@@ -58,14 +56,14 @@ mod tests {
     struct Outer(#[source] kube::Error);
 
     #[test]
-    fn only_the_words_of_the_server() {
-        let refused = |code, reason| Outer(kube::Error::Api(Status::failure("no room", reason).with_code(code).boxed()));
-        assert_eq!(plain(&refused(403, "Forbidden")), "create Pods: no room: Forbidden");
-        assert_eq!(plain(&"something else"), "something else");
-        for (reason, ordinary) in [("Conflict", true), ("NotFound", true), ("Forbidden", false)] {
-            assert_eq!(is_ordinary(&plain(&refused(400, reason))), ordinary, "{reason}");
+    fn formats_classifies_and_deduplicates_errors() {
+        let api_error = |code, reason| Outer(kube::Error::Api(Status::failure("quota exceeded", reason).with_code(code).boxed()));
+        assert_eq!(format_api_error(&api_error(403, "Forbidden")), "create Pods: quota exceeded: Forbidden");
+        assert_eq!(format_api_error(&"something else"), "something else");
+        for (reason, expected) in [("Conflict", true), ("NotFound", true), ("Forbidden", false)] {
+            assert_eq!(is_stale_cache_error(&format_api_error(&api_error(400, reason))), expected, "{reason}");
         }
-        let told = Told::nothing();
-        assert_eq!(["a", "a", "b", "a"].map(|line| told.is_news(line)), [true, false, true, false]);
+        let recent = RecentErrors::new();
+        assert_eq!(["a", "a", "b", "a"].map(|line| recent.insert(line)), [true, false, true, false]);
     }
 }

@@ -1,7 +1,6 @@
-//! An API server for tests: objects of any kind in memory, lists with pages, watches with history, and faults on demand.
+//! An in-memory API server for tests, with paged lists, watch history and fault injection.
 //!
-//! In: requests of a `kube::Client`, through a tower service without a socket. Out: answers and watch streams as a server gives them.
-//! Never: part of the product; knows only what informer, recorder and patches need.
+//! It implements only the requests used by this crate.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,23 +17,23 @@ use kube::client::Body;
 use serde_json::{Value, json};
 use tower::BoxError;
 
-/// What happens to the next request of a verb ("list", "watch", "create", "patch").
+/// A fault for the next `list`, `watch`, `create` or `patch` request.
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {
-    /// Refused with a Status of this code and reason.
-    Refuse(u16, &'static str),
-    /// Never arrives: a connection error.
+    /// Responds with this Status code and reason.
+    Reject(u16, &'static str),
+    /// Fails with a connection error before the request is handled.
     LoseRequest,
-    /// Is done, but its answer never arrives.
-    LoseAnswer,
-    /// Neither an answer nor an error, ever.
+    /// Handles the request, then fails with a connection error.
+    LoseResponse,
+    /// Never responds.
     Hang,
-    /// A watch that begins and ends at once.
-    EndAtOnce,
+    /// Accepts a watch and closes it immediately.
+    CloseImmediately,
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Asked {
+pub(crate) struct RecordedRequest {
     pub method: Method,
     pub path: String,
     pub query: String,
@@ -49,7 +48,7 @@ struct Watcher {
     sender: mpsc::UnboundedSender<Chunk>,
 }
 
-struct Recorded {
+struct HistoryEntry {
     version: u64,
     plural: String,
     line: Value,
@@ -59,15 +58,14 @@ struct Recorded {
 struct State {
     version: u64,
     oldest: u64,
-    /// By plural and "namespace/name".
+    /// Keyed by resource plural and `namespace/name`.
     objects: BTreeMap<(String, String), Value>,
-    history: Vec<Recorded>,
+    history: Vec<HistoryEntry>,
     watchers: Vec<Watcher>,
     faults: VecDeque<(&'static str, Fault)>,
-    requests: Vec<Asked>,
-    /// Told of each request.
-    asked: Arc<tokio::sync::Notify>,
-    /// Continue tokens are refused as expired.
+    requests: Vec<RecordedRequest>,
+    request_received: Arc<tokio::sync::Notify>,
+    /// Reject continue tokens as expired.
     tokens_expire: bool,
 }
 
@@ -95,7 +93,7 @@ impl State {
         for watcher in self.watchers.iter().filter(|w| w.plural == plural) {
             watcher.sender.unbounded_send(Ok(frame(&line))).unwrap();
         }
-        self.history.push(Recorded { version: self.version, plural: plural.to_owned(), line });
+        self.history.push(HistoryEntry { version: self.version, plural: plural.to_owned(), line });
     }
 
     fn put(&mut self, plural: &str, mut object: Value) -> Value {
@@ -145,25 +143,25 @@ impl FakeServer {
 
     pub(crate) fn objects(&self, plural: &str) -> Vec<Value> {
         let state = self.state();
-        let of_kind = state.objects.iter().filter(|(key, _)| key.0 == plural);
-        of_kind.map(|(_, object)| object.clone()).collect()
+        let matching = state.objects.iter().filter(|(key, _)| key.0 == plural);
+        matching.map(|(_, object)| object.clone()).collect()
     }
 
-    /// Waits until `reached` holds for the requests so far.
-    pub(crate) async fn until(&self, reached: impl Fn(&[Asked]) -> bool) {
+    /// Waits until the recorded requests satisfy `condition`.
+    pub(crate) async fn wait_until(&self, condition: impl Fn(&[RecordedRequest]) -> bool) {
         loop {
-            let asked = self.state().asked.clone();
-            let mut next = std::pin::pin!(asked.notified());
-            // Enlisted before looking, so that a request in between is not missed.
+            let request_received = self.state().request_received.clone();
+            let mut next = std::pin::pin!(request_received.notified());
+            // Register before checking, so that no request is missed.
             next.as_mut().enable();
-            if reached(&self.requests()) {
+            if condition(&self.requests()) {
                 return;
             }
             next.await;
         }
     }
 
-    pub(crate) fn requests(&self) -> Vec<Asked> {
+    pub(crate) fn requests(&self) -> Vec<RecordedRequest> {
         self.state().requests.clone()
     }
 
@@ -175,20 +173,20 @@ impl FakeServer {
         self.state().tokens_expire = true;
     }
 
-    /// Ends every watch in good order.
-    pub(crate) fn cut_watches(&self) {
+    /// Closes all watches cleanly.
+    pub(crate) fn close_watches(&self) {
         self.state().watchers.clear();
     }
 
     /// Breaks every watch's connection.
     pub(crate) fn break_watches(&self) {
         for watcher in self.state().watchers.drain(..) {
-            // A watch that nobody reads any more cannot be broken.
+            // The client may have dropped the watch.
             let _ = watcher.sender.unbounded_send(Err("connection reset".into()));
         }
     }
 
-    /// Forgets all history; open watches are told by an ERROR event.
+    /// Compacts all history and sends a 410 `ERROR` event to open watches.
     pub(crate) fn expire_history(&self) {
         let mut state = self.state();
         state.history.clear();
@@ -202,7 +200,7 @@ impl FakeServer {
         let state = self.state();
         let line = json!({"type": "BOOKMARK", "object": {"kind": "Pod", "apiVersion": "v1", "metadata": {"resourceVersion": state.version.to_string(), "creationTimestamp": null}}});
         for watcher in state.watchers.iter().filter(|w| w.plural == plural) {
-            // A watch that nobody reads any more needs none.
+            // The client may have dropped the watch.
             let _ = watcher.sender.unbounded_send(Ok(frame(&line)));
         }
     }
@@ -212,7 +210,7 @@ impl FakeServer {
         let bytes = body.collect_bytes().await?;
         let query = parts.uri.query().unwrap_or_default().to_owned();
         let content_type = parts.headers.get(http::header::CONTENT_TYPE);
-        let asked = Asked {
+        let recorded = RecordedRequest {
             method: parts.method.clone(),
             path: parts.uri.path().to_owned(),
             query: query.clone(),
@@ -229,25 +227,25 @@ impl FakeServer {
         };
         let fault = {
             let mut state = self.state();
-            state.requests.push(asked.clone());
-            state.asked.notify_waiters();
-            let at = state.faults.iter().position(|(of, _)| *of == verb);
-            at.and_then(|at| state.faults.remove(at)).map(|(_, fault)| fault)
+            state.requests.push(recorded.clone());
+            state.request_received.notify_waiters();
+            let index = state.faults.iter().position(|(fault_verb, _)| *fault_verb == verb);
+            index.and_then(|index| state.faults.remove(index)).map(|(_, fault)| fault)
         };
         match &fault {
-            Some(Fault::Refuse(code, reason)) => return Ok(answer(*code, &status(*code, reason))),
+            Some(Fault::Reject(code, reason)) => return Ok(json_response(*code, &status(*code, reason))),
             Some(Fault::LoseRequest) => return Err("connection refused".into()),
             Some(Fault::Hang) => std::future::pending::<()>().await,
-            Some(Fault::EndAtOnce) => return Ok(streamed(200, stream::empty())),
-            Some(Fault::LoseAnswer) | None => {}
+            Some(Fault::CloseImmediately) => return Ok(stream_response(200, stream::empty())),
+            Some(Fault::LoseResponse) | None => {}
         }
-        let place = Place::of(&asked.path);
+        let path = RequestPath::parse(&recorded.path);
         let response = match verb {
-            "list" if !place.name.is_empty() => self.get(&place),
-            "list" => self.list(&place, &parameters),
-            "watch" => self.watch(&place, &parameters),
-            "create" => self.create(&place, asked.body),
-            _ => self.patch(&place, &asked.body),
+            "list" if !path.name.is_empty() => self.get(&path),
+            "list" => self.list(&path, &parameters),
+            "watch" => self.watch(&path, &parameters),
+            "create" => self.create(&path, recorded.body),
+            _ => self.patch(&path, &recorded.body),
         };
         match fault {
             Some(_) => Err("connection reset".into()),
@@ -255,93 +253,93 @@ impl FakeServer {
         }
     }
 
-    fn get(&self, place: &Place) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
-        match self.state().objects.get(&(place.plural.clone(), format!("{}/{}", place.namespace, place.name))) {
-            Some(object) => answer(200, object),
-            None => answer(404, &status(404, "NotFound")),
+    fn get(&self, path: &RequestPath) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+        match self.state().objects.get(&(path.plural.clone(), format!("{}/{}", path.namespace, path.name))) {
+            Some(object) => json_response(200, object),
+            None => json_response(404, &status(404, "NotFound")),
         }
     }
 
-    fn list(&self, place: &Place, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn list(&self, path: &RequestPath, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let state = self.state();
         let token = parameters.get("continue");
         if token.is_some() && state.tokens_expire {
-            return answer(410, &status(410, "Expired"));
+            return json_response(410, &status(410, "Expired"));
         }
         let start: usize = token.map_or(0, |token| token.parse().unwrap());
         let limit: usize = parameters.get("limit").map_or(usize::MAX, |limit| limit.parse().unwrap());
-        let of_kind: Vec<&Value> = state.objects.iter().filter(|(key, _)| key.0 == place.plural).map(|(_, object)| object).collect();
-        let items: Vec<&&Value> = of_kind.iter().skip(start).take(limit).collect();
+        let matching: Vec<&Value> = state.objects.iter().filter(|(key, _)| key.0 == path.plural).map(|(_, object)| object).collect();
+        let items: Vec<&&Value> = matching.iter().skip(start).take(limit).collect();
         let end = start + items.len();
         let mut metadata = json!({"resourceVersion": state.version.to_string()});
-        if end < of_kind.len() {
+        if end < matching.len() {
             metadata["continue"] = json!(end.to_string());
         }
-        answer(200, &json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items}))
+        json_response(200, &json!({"kind": "List", "apiVersion": "v1", "metadata": metadata, "items": items}))
     }
 
-    fn watch(&self, place: &Place, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn watch(&self, path: &RequestPath, parameters: &BTreeMap<String, String>) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
         let after: u64 = parameters["resourceVersion"].parse().unwrap();
         if after < state.oldest {
-            return answer(410, &status(410, "Expired"));
+            return json_response(410, &status(410, "Expired"));
         }
         let (sender, receiver) = mpsc::unbounded();
         for recorded in &state.history {
-            if recorded.version > after && recorded.plural == place.plural {
+            if recorded.version > after && recorded.plural == path.plural {
                 sender.unbounded_send(Ok(frame(&recorded.line))).unwrap();
             }
         }
-        state.watchers.push(Watcher { plural: place.plural.clone(), sender });
-        streamed(200, receiver)
+        state.watchers.push(Watcher { plural: path.plural.clone(), sender });
+        stream_response(200, receiver)
     }
 
-    fn create(&self, place: &Place, object: Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn create(&self, path: &RequestPath, object: Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
-        let key = (place.plural.clone(), key_of(&object));
+        let key = (path.plural.clone(), key_of(&object));
         if state.objects.contains_key(&key) {
-            return answer(409, &status(409, "AlreadyExists"));
+            return json_response(409, &status(409, "AlreadyExists"));
         }
-        answer(201, &state.put(&place.plural, object))
+        json_response(201, &state.put(&path.plural, object))
     }
 
-    fn patch(&self, place: &Place, document: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+    fn patch(&self, path: &RequestPath, document: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
         let mut state = self.state();
-        let key = (place.plural.clone(), format!("{}/{}", place.namespace, place.name));
+        let key = (path.plural.clone(), format!("{}/{}", path.namespace, path.name));
         let Some(mut object) = state.objects.get(&key).cloned() else {
-            return answer(404, &status(404, "NotFound"));
+            return json_response(404, &status(404, "NotFound"));
         };
-        // Only what the recorder sends: a flat merge patch.
+        // Only flat merge patches are supported, which is enough for the recorder.
         for (name, value) in document.as_object().unwrap() {
             object[name] = value.clone();
         }
-        answer(200, &state.put(&place.plural, object))
+        json_response(200, &state.put(&path.plural, object))
     }
 }
 
-/// What a path under /api/v1 names.
-struct Place {
+/// A parsed path below `/api/v1`.
+struct RequestPath {
     namespace: String,
     plural: String,
     name: String,
 }
 
-impl Place {
-    fn of(path: &str) -> Place {
-        let mut words = path.trim_start_matches("/api/v1/").split('/').map(str::to_owned).peekable();
+impl RequestPath {
+    fn parse(path: &str) -> RequestPath {
+        let mut segments = path.trim_start_matches("/api/v1/").split('/').map(str::to_owned).peekable();
         let mut namespace = String::new();
-        if words.next_if(|word| word == "namespaces").is_some() {
-            namespace = words.next().unwrap();
+        if segments.next_if(|segment| segment == "namespaces").is_some() {
+            namespace = segments.next().unwrap();
         }
-        Place { namespace, plural: words.next().unwrap(), name: words.next().unwrap_or_default() }
+        RequestPath { namespace, plural: segments.next().unwrap(), name: segments.next().unwrap_or_default() }
     }
 }
 
-fn answer(code: u16, value: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+fn json_response(code: u16, value: &Value) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
     let chunk = Ok::<_, Infallible>(frame(value)).map_err(|never| match never {});
-    streamed(code, stream::iter([chunk]))
+    stream_response(code, stream::iter([chunk]))
 }
 
-fn streamed(code: u16, chunks: impl Stream<Item = Chunk> + Send + 'static) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
+fn stream_response(code: u16, chunks: impl Stream<Item = Chunk> + Send + 'static) -> Response<StreamBody<stream::BoxStream<'static, Chunk>>> {
     Response::builder().status(code).header("content-type", "application/json").body(StreamBody::new(chunks.boxed())).unwrap()
 }

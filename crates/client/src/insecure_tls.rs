@@ -1,7 +1,7 @@
-//! TLS with whoever answers: for probes, of which the API says so, and for a first question whose answer is verified by other means.
+//! A TLS client configuration that skips certificate verification.
 //!
-//! In: nothing. Out: a client's configuration that takes every certificate whose key the server has. Never: for a connection that carries a
-//! credential.
+//! Used for HTTPS probes, as the API specifies, and for bootstrap requests whose response is
+//! verified separately. Never send credentials over these connections.
 
 use std::sync::Arc;
 
@@ -12,8 +12,11 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
+/// Returns a configuration that accepts any certificate. Handshake signatures are still verified.
+///
 /// # Errors
-/// When the cryptographic provider has no usual protocol version.
+///
+/// Fails if the crypto provider supports none of the default TLS versions.
 pub fn client_config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;

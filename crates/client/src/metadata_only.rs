@@ -1,8 +1,7 @@
-//! Writes of which only the stored metadata is wanted: decoding a whole Pod costs a controller about as much as the rest of the request.
-//! And what it means when one was refused.
+//! Writes that decode only the metadata of the response.
 //!
-//! In: a typed `crate::Api`, what to write. Out: its name and version, or the server's error unchanged. Never: another request than kube's
-//! own methods make.
+//! Decoding a full Pod costs a controller about as much as the rest of the request. The requests
+//! are equivalent to kube's, and server errors are returned unchanged.
 
 use crate::Api;
 use http::{HeaderValue, Method, Request, header};
@@ -15,123 +14,157 @@ use std::{fmt::Debug, marker::PhantomData};
 use crate::patch::{Patch, is_conflict, is_not_found, send};
 use crate::path::escape;
 
-/// What a server may answer with that has nothing more to say.
-const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+/// An `Accept` value that prefers a metadata-only response.
+const ACCEPT_METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Debug, Deserialize)]
-struct Stored {
-    metadata: Written,
+struct MetadataEnvelope {
+    metadata: StoredVersion,
 }
 
-/// Which version of which object a write has led to.
+/// The identity and resource version of a stored object.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Written {
+pub struct StoredVersion {
     pub name: Option<String>,
     pub namespace: Option<String>,
     pub resource_version: Option<String>,
 }
 
-impl Written {
-    /// From the text of an object, of which nothing is read that comes after its metadata.
-    pub(crate) fn of(object: &str) -> Result<Self, Error> {
+impl StoredVersion {
+    /// Parses a JSON object, stopping after its metadata.
+    pub(crate) fn from_json(object: &str) -> Result<Self, Error> {
         match fields_of(object).find(|(name, _)| *name == "metadata") {
             Some((_, metadata)) => serde_json::from_str(metadata),
-            None => serde_json::from_str(object).map(|stored: Stored| stored.metadata),
+            None => serde_json::from_str(object).map(|stored: MetadataEnvelope| stored.metadata),
         }
         .map_err(Error::SerdeError)
     }
 }
 
-/// An object as the body of a request.
+/// An object serialized as a request body.
 pub struct Encoded<K>(Vec<u8>, PhantomData<K>);
 
 impl<K: Codec> Encoded<K> {
-    pub fn of(object: &K) -> Result<Self, Error> {
+    /// Serializes `object`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it has no JSON representation.
+    pub fn new(object: &K) -> Result<Self, Error> {
         Ok(Encoded(object.to_json().map_err(Error::SerdeError)?, PhantomData))
     }
 }
 
-/// Creates the object.
-pub async fn create<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
-    create_encoded(api, field_manager, Encoded::of(object)?).await
+/// Creates an object.
+///
+/// # Errors
+///
+/// Fails if the name is taken, the object is invalid or the request fails.
+pub async fn create<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<StoredVersion, Error> {
+    create_encoded(api, field_manager, Encoded::new(object)?).await
 }
 
-/// The same of one that was encoded before.
-pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &str, object: Encoded<K>) -> Result<Written, Error> {
-    whole(api, Method::POST, "", field_manager, object).await
+/// Creates an object that is already serialized.
+///
+/// # Errors
+///
+/// See [`create`].
+pub async fn create_encoded<K: Resource + Clone>(api: &Api<K>, field_manager: &str, object: Encoded<K>) -> Result<StoredVersion, Error> {
+    send_object(api, Method::POST, "", field_manager, object).await
 }
 
-/// Replaces the status subresource of `object`, which needs no more than its metadata (all of it: the server takes labels from here) and
-/// the new status.
-pub async fn replace_status<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<Written, Error> {
+/// Replaces the status subresource. `object` needs only the new status and its complete metadata,
+/// because the server also takes labels from it.
+///
+/// # Errors
+///
+/// Fails if the resource version is stale, the status is invalid or the request fails.
+pub async fn replace_status<K: Resource + Codec + Clone>(api: &Api<K>, field_manager: &str, object: &K) -> Result<StoredVersion, Error> {
     let name = escape(object.meta().name.as_deref().unwrap_or_default());
-    whole(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::of(object)?).await
+    send_object(api, Method::PUT, &format!("/{name}/status"), field_manager, Encoded::new(object)?).await
 }
 
-/// `below`: the rest of the path, after the collection.
-async fn whole<K: Resource + Clone>(
+/// Sends `object` to `subpath` below the collection.
+async fn send_object<K: Resource + Clone>(
     api: &Api<K>,
     method: Method,
-    below: &str,
+    subpath: &str,
     field_manager: &str,
     object: Encoded<K>,
-) -> Result<Written, Error> {
+) -> Result<StoredVersion, Error> {
     let request = Request::builder()
         .method(method)
-        .uri(format!("{}{below}?fieldManager={}", api.resource_url(), escape(field_manager)))
+        .uri(format!("{}{subpath}?fieldManager={}", api.resource_url(), escape(field_manager)))
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, "application/json")
         .body(object.0)
         .map_err(Error::HttpError)?;
-    Written::of(&api.raw.send(request).await?)
+    StoredVersion::from_json(&api.raw.send(request).await?)
 }
 
-/// Deletes the object `name`; what it was is not read.
+/// Deletes an object without decoding the response.
+///
+/// # Errors
+///
+/// Fails if the object is missing, a precondition is not met or the request fails.
 pub async fn delete<K: Resource + Clone>(api: &Api<K>, name: &str, parameters: &DeleteParams) -> Result<(), Error> {
     let mut request = kube::core::Request::new(api.resource_url()).delete(&escape(name), parameters).map_err(Error::BuildRequest)?;
-    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(METADATA));
+    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(ACCEPT_METADATA));
     api.raw.send(request).await.map(drop)
 }
 
-/// After a write that was refused and whose only precondition was `uid`: `Ok` if that object is gone.
+/// Ignores the error of a write whose only precondition was `uid`, if that object no longer exists.
 ///
-/// A conflict may mean that another object has taken the name, or (under contention) nothing but "try again". Taking the second for the
-/// first would count a Pod that still has its finalizer, so the server is asked which it is.
-pub async fn unless_gone<K>(api: &Api<K>, name: &str, uid: &str, refused: Error) -> Result<(), Error>
+/// A conflict can mean either that the name was reused or that the server is under contention.
+/// Assuming the former could count a Pod that still has its finalizer, so this checks with the
+/// server.
+///
+/// # Errors
+///
+/// Returns `error` unless the object is known to be deleted, or the lookup's error if that fails.
+pub async fn ignore_if_deleted<K>(api: &Api<K>, name: &str, uid: &str, error: Error) -> Result<(), Error>
 where
     K: Codec + Clone + Debug,
 {
-    if is_not_found(&refused) {
+    if is_not_found(&error) {
         return Ok(());
     }
-    if !is_conflict(&refused) {
-        return Err(refused);
+    if !is_conflict(&error) {
+        return Err(error);
     }
     match api.get_metadata_opt(&escape(name)).await? {
-        Some(present) if present.metadata.uid.as_deref() == Some(uid) => Err(refused),
+        Some(current) if current.metadata.uid.as_deref() == Some(uid) => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Patches the object `name`.
+/// Patches an object.
+///
+/// # Errors
+///
+/// Fails if the object is missing, the patch is rejected or the request fails.
 pub async fn patch<K: Resource + Clone>(
     api: &Api<K>,
     name: &str,
     field_manager: &str,
     patch: &Patch<impl Serialize>,
-) -> Result<Written, Error> {
-    Written::of(&send(api, name, None, field_manager, patch).await?)
+) -> Result<StoredVersion, Error> {
+    StoredVersion::from_json(&send(api, name, None, field_manager, patch).await?)
 }
 
-/// Patches the status subresource of the object `name`.
+/// Patches the status subresource.
+///
+/// # Errors
+///
+/// Fails if the object is missing, the patch is rejected or the request fails.
 pub async fn patch_status<K: Resource + Clone>(
     api: &Api<K>,
     name: &str,
     field_manager: &str,
     patch: &Patch<impl Serialize>,
-) -> Result<Written, Error> {
-    Written::of(&send(api, name, Some("status"), field_manager, patch).await?)
+) -> Result<StoredVersion, Error> {
+    StoredVersion::from_json(&send(api, name, Some("status"), field_manager, patch).await?)
 }
 
 #[cfg(test)]
@@ -145,7 +178,7 @@ mod tests {
     use crate::fake_server::FakeServer;
 
     #[tokio::test]
-    async fn what_was_created_is_patched() {
+    async fn creates_and_patches() {
         let server = FakeServer::default();
         let api: Api<Pod> = Api::namespaced(server.client(), "ns");
         let pod = piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}})).unwrap();
@@ -159,21 +192,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refused_write_is_done_when_its_object_is_gone() {
+    async fn ignores_error_only_if_object_is_deleted() {
         let server = FakeServer::default();
         server.put("pods", json!({"metadata": {"name": "p", "namespace": "ns", "uid": "new"}}));
         let api: Api<Pod> = Api::namespaced(server.client(), "ns");
-        // (name, UID of the object that was meant, code and reason of the refusal, is it gone?)
+        // (name, target UID, error code, error reason, is deleted)
         let rows = [
             ("p", "new", 409, "Conflict", false),
             ("p", "old", 409, "Conflict", true),
-            ("nobody", "old", 409, "Conflict", true),
+            ("missing", "old", 409, "Conflict", true),
             ("p", "old", 404, "NotFound", true),
             ("p", "old", 500, "InternalError", false),
         ];
-        for (name, uid, code, reason, gone) in rows {
-            let refused = Error::Api(Status::failure("m", reason).with_code(code).boxed());
-            assert_eq!(unless_gone(&api, name, uid, refused).await.is_ok(), gone, "{name} {uid} {reason}");
+        for (name, uid, code, reason, is_deleted) in rows {
+            let error = Error::Api(Status::failure("m", reason).with_code(code).boxed());
+            assert_eq!(ignore_if_deleted(&api, name, uid, error).await.is_ok(), is_deleted, "{name} {uid} {reason}");
         }
     }
 }

@@ -1,11 +1,9 @@
-//! How to name an object to others.
-//!
-//! In: objects as the API server gave them. Out: object references. Never: a request.
+//! Object references.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Resource;
 
-/// Names the object in an Event or a Binding, with its uid and resource version.
+/// Builds a reference for an Event or Binding, including the UID and resource version.
 pub fn object_reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectReference {
     ObjectReference { resource_version: object.meta().resource_version.clone(), ..object.object_ref(&()) }
 }
@@ -17,7 +15,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_object_reference_names_everything() {
+    fn object_reference_sets_all_fields() {
         let mut job = Job::default();
         job.metadata.name = Some("pi".into());
         job.metadata.namespace = Some("ns".into());

@@ -1,9 +1,7 @@
-//! Patches of the three kinds, and the questions that writers ask of an error.
+//! Patch requests and predicates for classifying API errors.
 //!
-//! In: a typed `crate::Api`, a name and a JSON document. Out: the object as stored, or the server's error unchanged. Never: retries; whoever
-//! decides to write decides that too.
-//!
-//! kube's own JSON patch needs a feature that this tree leaves out; all three kinds go one way here.
+//! All three patch types are implemented here, because kube's JSON patch needs a feature that this
+//! workspace disables. Callers handle retries.
 
 use crate::Api;
 use http::{Method, Request, header};
@@ -14,7 +12,7 @@ use serde_json::Value;
 
 use crate::path::escape;
 
-/// What is sent as a PATCH.
+/// The body of a PATCH request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Patch<D = Value> {
     /// JSON merge patch, RFC 7396: null removes, lists are replaced.
@@ -35,7 +33,11 @@ impl<D> Patch<D> {
     }
 }
 
-/// Patches the object `name`.
+/// Patches an object and returns the stored result.
+///
+/// # Errors
+///
+/// Fails if the object is missing, the patch is rejected or the request fails.
 pub async fn patch<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
 where
     K: Resource + Codec + Clone,
@@ -43,7 +45,11 @@ where
     K::from_json(&send(api, name, None, field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
-/// Patches the status subresource of the object `name`.
+/// Patches the status subresource and returns the stored object.
+///
+/// # Errors
+///
+/// Fails if the object is missing, the patch is rejected or the request fails.
 pub async fn patch_status<K>(api: &Api<K>, name: &str, field_manager: &str, patch: &Patch) -> Result<K, Error>
 where
     K: Resource + Codec + Clone,
@@ -51,14 +57,14 @@ where
     K::from_json(&send(api, name, Some("status"), field_manager, patch).await?).map_err(Error::SerdeError)
 }
 
-fn body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
-    // Room for most.
+fn encode_body(document: &impl Serialize) -> Result<Vec<u8>, Error> {
+    // Large enough for most patches.
     let mut body = Vec::with_capacity(1024);
     serde_json::to_writer(&mut body, document).map_err(Error::SerdeError)?;
     Ok(body)
 }
 
-/// Out: the text of the answer.
+/// Sends a patch and returns the response body.
 pub(crate) async fn send<K>(
     api: &Api<K>,
     name: &str,
@@ -72,15 +78,15 @@ where
     let (content_type, document) = patch.parts();
     let request = Request::builder()
         .method(Method::PATCH)
-        .uri(target(api.resource_url(), name, subresource, field_manager))
+        .uri(build_uri(api.resource_url(), name, subresource, field_manager))
         .header(header::ACCEPT, "application/json")
         .header(header::CONTENT_TYPE, content_type)
-        .body(body(document)?)
+        .body(encode_body(document)?)
         .map_err(Error::HttpError)?;
     api.raw.send(request).await
 }
 
-fn target(collection: &str, name: &str, subresource: Option<&str>, field_manager: &str) -> String {
+fn build_uri(collection: &str, name: &str, subresource: Option<&str>, field_manager: &str) -> String {
     let mut target = format!("{collection}/{}", escape(name));
     if let Some(subresource) = subresource {
         target.push('/');
@@ -93,27 +99,27 @@ fn target(collection: &str, name: &str, subresource: Option<&str>, field_manager
     target
 }
 
-/// The object (or its namespace) is not there.
+/// Returns `true` if the object or its namespace does not exist.
 pub fn is_not_found(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.is_not_found())
 }
 
-/// The object changed since it was read (an optimistic lock failed). Not true for a name that is taken.
+/// Returns `true` for an optimistic concurrency conflict, but not for `AlreadyExists`.
 pub fn is_conflict(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.is_conflict() && !status.is_already_exists())
 }
 
-/// A create found the name taken.
+/// Returns `true` if a create failed because the name is taken.
 pub fn is_already_exists(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.is_already_exists())
 }
 
-/// The resource version is no longer in the server's history: list again.
+/// Returns `true` if the resource version was compacted and the client must relist.
 pub fn is_expired(error: &Error) -> bool {
     matches!(error, Error::Api(status) if status.code == 410 || matches!(&*status.reason, "Expired" | "Gone"))
 }
 
-/// Trying the same again later may help: no answer, an overloaded or a failing server.
+/// Returns `true` for connection errors, throttling and server errors, which are worth retrying.
 pub fn is_transient(error: &Error) -> bool {
     match error {
         Error::Api(status) => status.code == 429 || status.code >= 500,
@@ -136,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_answer_questions() {
+    fn classifies_errors() {
         // (error, not found, conflict, already exists, expired, transient)
         let rows = [
             (api_error(404, "NotFound"), true, false, false, false, false),
@@ -159,16 +165,16 @@ mod tests {
     }
 
     #[test]
-    fn targets_are_escaped() {
-        assert_eq!(target("/api/v1/nodes", "n1", None, ""), "/api/v1/nodes/n1");
+    fn escapes_uri_components() {
+        assert_eq!(build_uri("/api/v1/nodes", "n1", None, ""), "/api/v1/nodes/n1");
         assert_eq!(
-            target("/api/v1/pods", "a/../b?", Some("status"), "me & you"),
+            build_uri("/api/v1/pods", "a/../b?", Some("status"), "me & you"),
             "/api/v1/pods/a%2F..%2Fb%3F/status?fieldManager=me%20%26%20you"
         );
     }
 
     #[tokio::test]
-    async fn every_kind_is_sent_as_what_it_is() {
+    async fn sends_content_type_of_each_patch_type() {
         // (patch, status?, content type, path)
         let rows = [
             (
@@ -193,17 +199,17 @@ mod tests {
         for (document, status, content_type, path) in rows {
             let server = FakeServer::default();
             let api: Api<Pod> = Api::namespaced(server.client(), "ns");
-            let answer =
+            let result =
                 if status { patch_status(&api, "p", "tester", &document).await } else { patch(&api, "p", "tester", &document).await };
-            // The fake server has no such Pod; what matters is what it was asked.
-            assert!(is_not_found(&answer.unwrap_err()));
-            let asked = server.requests();
-            assert_eq!(asked.len(), 1);
-            assert_eq!(asked[0].method, Method::PATCH);
-            assert_eq!(asked[0].path, path);
-            assert_eq!(asked[0].query, "fieldManager=tester");
-            assert_eq!(asked[0].content_type, content_type);
-            assert_eq!(&asked[0].body, document.parts().1);
+            // The Pod does not exist. Only the request matters here.
+            assert!(is_not_found(&result.unwrap_err()));
+            let requests = server.requests();
+            assert_eq!(requests.len(), 1);
+            assert_eq!(requests[0].method, Method::PATCH);
+            assert_eq!(requests[0].path, path);
+            assert_eq!(requests[0].query, "fieldManager=tester");
+            assert_eq!(requests[0].content_type, content_type);
+            assert_eq!(&requests[0].body, document.parts().1);
         }
     }
 }

@@ -1,7 +1,4 @@
-//! Texts in a request's path and query.
-//!
-//! In: a name or a value as people write it. Out: the same as one segment of a path, or one value of a query; the object of that name.
-//! Never: a whole path, whose slashes would be escaped too.
+//! URL escaping and safe lookups of untrusted object names.
 
 use std::fmt::Debug;
 
@@ -9,23 +6,27 @@ use crate::Api;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use piecework_codec::Codec;
 
-/// Longest name that is asked for; a longer one would not fit into the head of a request.
-const NAME_BYTES: usize = 16 << 10;
+/// Longer names would not fit in a request header.
+const MAX_NAME_BYTES: usize = 16 << 10;
 
 /// Everything but RFC 3986's unreserved characters.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// Percent-encodes one path segment or query value. Slashes are encoded too.
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// The object that another one names. Whoever wrote that may have put a path or a query into the name, to have it read with our rights;
-/// and servers take an escaped slash for a slash. No object has such a name.
+/// Gets an object by an untrusted name, such as a reference in another object.
+///
+/// A crafted name could reach another path with this client's permissions, because servers decode
+/// escaped slashes. Such names return `None` without a request.
 ///
 /// # Errors
-/// Those of the request.
+///
+/// Fails if the request fails or the response cannot be decoded.
 pub async fn find<K: Clone + Codec + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
-    if matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > NAME_BYTES {
+    if matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > MAX_NAME_BYTES {
         return Ok(None);
     }
     api.get_opt(&escape(name)).await
@@ -39,8 +40,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_name_leads_to_nothing_but_an_object() {
-        // Each answer is a Pod whose name is what was asked for.
+    async fn find_prevents_path_and_query_injection() {
+        // Echo the request URI as the Pod's name.
         let echo = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
             let pod = serde_json::json!({"metadata": {"name": request.uri().to_string()}});
             Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::from(pod.to_string().into_bytes())))
@@ -49,13 +50,13 @@ mod tests {
         for (name, expected) in
             [("p", Some("p")), ("?watch=true", Some("%3Fwatch%3Dtrue")), ("p/log", None), ("p%2Flog", None), ("..", None)]
         {
-            let asked = find(&pods, name).await.unwrap().and_then(|pod| pod.metadata.name);
-            assert_eq!(asked, expected.map(|name| format!("/api/v1/namespaces/n/pods/{name}")));
+            let requested_uri = find(&pods, name).await.unwrap().and_then(|pod| pod.metadata.name);
+            assert_eq!(requested_uri, expected.map(|name| format!("/api/v1/namespaces/n/pods/{name}")));
         }
     }
 
     #[test]
-    fn only_unreserved_characters_stay() {
+    fn escapes_all_but_unreserved_characters() {
         for (text, expected) in [("a-b.C_9~", "a-b.C_9~"), ("a/../b?", "a%2F..%2Fb%3F"), ("me & ü", "me%20%26%20%C3%BC"), ("", "")] {
             assert_eq!(escape(text), expected);
         }

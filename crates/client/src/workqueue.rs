@@ -1,8 +1,8 @@
-//! Workqueue: keys to work on, each at most once at a time, with delays and per-key exponential retry (spec/jobs.md 4.1).
+//! A deduplicating work queue with delays and per-key exponential backoff (spec/jobs.md 4.1).
 //!
-//! In: keys, now or later, from informer handlers and workers. Out: keys in a deterministic order: flows take turns, and within each it is
-//! first in, first out; delayed ones by due time.
-//! Never: hands a key to two workers at once; loses a key that was added while it was being worked on; reads the wall clock.
+//! A key is processed by one worker at a time, and is requeued if it is added during processing.
+//! The order is deterministic: round-robin across flows and FIFO within each. Delays use the
+//! monotonic clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,24 +14,25 @@ use tokio::time::Instant;
 
 pub use crate::backoff::RetryLimits;
 
-/// Delays are cut to this (a year), so that a due time always exists.
+/// Caps delays at a year so that the deadline cannot overflow.
 const DELAY_LIMIT: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// When a delayed key is due, and its place among those due at the same time.
+/// A deadline and a sequence number that breaks ties.
 type Due = (Instant, u64);
 
-/// Whose work a key is, and which part of it (`piecework_fairness::name` makes both). Flows take turns, and so do the parts of each.
+/// A key's flow and subflow, each from `piecework_fairness::name`. Both levels are served
+/// round-robin.
 pub type Flow = [u64; 2];
 
 struct State<K> {
     flow: Box<dyn Fn(&K) -> Flow + Send>,
-    /// Keys to hand out; none is in it twice.
+    /// Keys that are ready for a worker, without duplicates.
     ready: FairQueue<K>,
-    /// Keys that wait: in `ready`, or added while being worked on.
+    /// Keys that need processing: those in `ready`, and those added during processing.
     dirty: BTreeSet<K>,
     processing: BTreeSet<K>,
     delayed: BTreeMap<Due, K>,
-    due_of: BTreeMap<K, Due>,
+    due_by_key: BTreeMap<K, Due>,
     next_sequence: u64,
     failures: BTreeMap<K, u32>,
 }
@@ -60,29 +61,29 @@ impl<K> Clone for Workqueue<K> {
 }
 
 impl<K: Ord + Clone> State<K> {
-    /// Out: whether there is more to hand out now.
+    /// Returns `true` if the key became ready.
     fn add(&mut self, key: K) -> bool {
         let is_ready = self.dirty.insert(key.clone()) && !self.processing.contains(&key);
         if is_ready {
-            self.line_up(key);
+            self.push_ready(key);
         }
         is_ready
     }
 
-    fn line_up(&mut self, key: K) {
+    fn push_ready(&mut self, key: K) {
         self.ready.push(&(self.flow)(&key), key);
     }
 
-    fn add_at(&mut self, key: K, at: Instant) {
-        if let Some(due) = self.due_of.get(&key) {
-            if due.0 <= at {
+    fn add_at(&mut self, key: K, deadline: Instant) {
+        if let Some(due) = self.due_by_key.get(&key) {
+            if due.0 <= deadline {
                 return;
             }
             self.delayed.remove(due);
         }
-        let due = (at, self.next_sequence);
+        let due = (deadline, self.next_sequence);
         self.next_sequence += 1;
-        self.due_of.insert(key.clone(), due);
+        self.due_by_key.insert(key.clone(), due);
         self.delayed.insert(due, key);
     }
 
@@ -92,28 +93,29 @@ impl<K: Ord + Clone> State<K> {
                 return;
             }
             let key = first.remove();
-            self.due_of.remove(&key);
+            self.due_by_key.remove(&key);
             self.add(key);
         }
     }
 
     fn release_delayed(&mut self) {
-        self.due_of.clear();
+        self.due_by_key.clear();
         for key in std::mem::take(&mut self.delayed).into_values() {
             self.add(key);
         }
-        // Their workers may have reckoned the next delay already.
+        // Workers may already have computed their next delay from the old clock.
         self.dirty.extend(self.processing.iter().cloned());
     }
 }
 
 impl<K: Ord + Clone> Workqueue<K> {
-    /// All keys are of one flow.
+    /// Creates a FIFO queue with a single flow.
     pub fn new(limits: RetryLimits) -> Self {
         Self::fair(limits, |_| Flow::default())
     }
 
-    /// `flow` is asked whenever a key begins to wait, and must not use this queue.
+    /// Creates a fair queue. `flow` is called under the queue's lock whenever a key becomes ready,
+    /// and must not use the queue.
     pub fn fair(limits: RetryLimits, flow: impl Fn(&K) -> Flow + Send + 'static) -> Self {
         Workqueue {
             shared: Arc::new(Shared {
@@ -123,7 +125,7 @@ impl<K: Ord + Clone> Workqueue<K> {
                     dirty: BTreeSet::new(),
                     processing: BTreeSet::new(),
                     delayed: BTreeMap::new(),
-                    due_of: BTreeMap::new(),
+                    due_by_key: BTreeMap::new(),
                     next_sequence: 0,
                     failures: BTreeMap::new(),
                 }),
@@ -137,20 +139,22 @@ impl<K: Ord + Clone> Workqueue<K> {
         self.shared.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds the key to the end of its flow. A key that waits already stays where it is; one being worked on comes again after `done`.
+    /// Adds a key to the back of its flow, unless it is already queued. A key being processed is
+    /// requeued after [`Self::done`].
     pub fn add(&self, key: K) {
         if self.state().add(key) {
             self.shared.changed.notify_one();
         }
     }
 
-    /// Adds the key after `delay`. Of several pending times for one key the earliest wins; a key that waits already is not held back.
+    /// Adds a key after `delay`. The earliest pending deadline wins, and a key that is already
+    /// queued is not delayed.
     pub fn add_after(&self, key: K, delay: Duration) {
         if delay.is_zero() {
             return self.add(key);
         }
-        let at = Instant::now() + delay.min(DELAY_LIMIT);
-        self.state().add_at(key, at);
+        let deadline = Instant::now() + delay.min(DELAY_LIMIT);
+        self.state().add_at(key, deadline);
         self.shared.changed.notify_one();
     }
 
@@ -164,37 +168,39 @@ impl<K: Ord + Clone> Workqueue<K> {
         self.add_after(key, delay);
     }
 
-    /// Makes every delayed key due at once, in the order of their due times; keys being worked on come again after `done`. For delays that
-    /// stood for times of a clock which was set. Backoffs end early too, and the next ones go on doubling.
+    /// Makes all delayed keys ready in deadline order, and requeues the keys being processed.
+    ///
+    /// Call this after a wall clock jump. Backoff delays also end early, but failure counts are
+    /// kept.
     pub fn release_delayed(&self) {
         self.state().release_delayed();
         self.shared.changed.notify_one();
     }
 
-    /// Takes back `add_after`, for a key whose object is gone.
+    /// Cancels a pending [`Self::add_after`], for example because the object was deleted.
     pub fn cancel_delay(&self, key: &K) {
         let mut state = self.state();
-        if let Some(due) = state.due_of.remove(key) {
+        if let Some(due) = state.due_by_key.remove(key) {
             state.delayed.remove(&due);
         }
     }
 
-    /// Starts the key's backoff over. Does not take it out of the queue.
+    /// Resets the key's backoff without removing it from the queue.
     pub fn forget(&self, key: &K) {
         self.state().failures.remove(key);
     }
 
-    /// How many keys are being worked on.
+    /// Returns the number of keys being processed.
     pub fn in_progress(&self) -> usize {
         self.state().processing.len()
     }
 
-    /// The next key, which then counts as being worked on until `done`. Dropping the future loses nothing.
+    /// Waits for the next key and marks it as being processed until [`Self::done`]. Cancel-safe.
     pub async fn get(&self) -> K {
         loop {
             let changed = self.shared.changed.notified();
             tokio::pin!(changed);
-            // Registered before looking, so that no change in between is missed.
+            // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
             let next_due = {
                 let mut state = self.state();
@@ -205,7 +211,7 @@ impl<K: Ord + Clone> Workqueue<K> {
                     let more = !state.ready.is_empty() || !state.delayed.is_empty();
                     drop(state);
                     if more {
-                        // Another worker takes the rest, or watches over the next due time.
+                        // Wake another worker to take the next key or wait for the next deadline.
                         self.shared.changed.notify_one();
                     }
                     return key;
@@ -214,22 +220,22 @@ impl<K: Ord + Clone> Workqueue<K> {
             };
             match next_due {
                 None => changed.await,
-                Some(at) => {
+                Some(deadline) => {
                     tokio::select! {
                         biased;
                         () = changed => {}
-                        () = tokio::time::sleep_until(at) => {}
+                        () = tokio::time::sleep_until(deadline) => {}
                     }
                 }
             }
         }
     }
 
-    /// The key's work is finished; if it was added meanwhile it comes again.
+    /// Marks a key as processed, and requeues it if it was added in the meantime.
     pub fn done(&self, key: &K) {
         let mut state = self.state();
         if state.processing.remove(key) && state.dirty.contains(key) {
-            state.line_up(key.clone());
+            state.push_ready(key.clone());
             drop(state);
             self.shared.changed.notify_one();
         }
@@ -255,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn first_in_first_out_and_once() {
+    async fn is_fifo_and_deduplicates() {
         let queue = Workqueue::new(LIMITS);
         for key in ["b", "a", "b", "c", "a"] {
             queue.add(key);
@@ -266,8 +272,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn flows_take_turns_also_with_keys_that_come_again() {
-        let queue = Workqueue::fair(LIMITS, |key: &&str| [piecework_fairness::name(&key[..1]), 0]);
+    async fn requeued_keys_are_scheduled_fairly() {
+        let queue = Workqueue::fair(LIMITS, |key: &&str| [piecework_fairness::flow_id(&key[..1]), 0]);
         queue.add("b1");
         assert_eq!(queue.get().await, "b1");
         for key in ["a1", "a2", "a3", "b1"] {
@@ -278,7 +284,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_key_is_with_one_worker_at_a_time() {
+    async fn key_is_not_processed_concurrently() {
         let queue = Workqueue::new(LIMITS);
         queue.add("a");
         assert_eq!(queue.get().await, "a");
@@ -298,9 +304,9 @@ mod tests {
         for (key, delay) in [("late", 9), ("x", 3), ("a", 3), ("soon", 1), ("now", 0)] {
             queue.add_after(key, seconds(delay));
         }
-        for (key, at) in [("now", 0), ("soon", 1), ("x", 3), ("a", 3), ("late", 9)] {
+        for (key, deadline) in [("now", 0), ("soon", 1), ("x", 3), ("a", 3), ("late", 9)] {
             assert_eq!(take(&queue).await, key);
-            assert_eq!(start.elapsed().as_secs(), at, "{key}");
+            assert_eq!(start.elapsed().as_secs(), deadline, "{key}");
         }
     }
 
@@ -314,7 +320,7 @@ mod tests {
         queue.add_after("end", seconds(20));
         assert_eq!(take(&queue).await, "a");
         assert_eq!(start.elapsed().as_secs(), 2);
-        // The later times are gone with the earliest.
+        // The later deadlines were discarded.
         assert_eq!(take(&queue).await, "end");
         assert_eq!(start.elapsed().as_secs(), 20);
     }
@@ -329,11 +335,11 @@ mod tests {
         });
         tokio::task::yield_now().await;
         queue.add_after("soon", seconds(1));
-        assert_eq!(worker.await.expect("the worker ends"), ("soon", "late"));
+        assert_eq!(worker.await.expect("worker should not panic"), ("soon", "late"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn released_keys_are_due_at_once() {
+    async fn release_delayed_makes_keys_ready() {
         let queue = Workqueue::new(LIMITS);
         let start = Instant::now();
         queue.add("busy");
@@ -346,12 +352,12 @@ mod tests {
         });
         tokio::task::yield_now().await;
         queue.release_delayed();
-        assert_eq!(worker.await.expect("the worker ends"), ("tonight", "tomorrow"));
+        assert_eq!(worker.await.expect("worker should not panic"), ("tonight", "tomorrow"));
         queue.add_after("busy", seconds(60));
         queue.done(&"busy");
         assert_eq!(take(&queue).await, "busy");
         assert_eq!(start.elapsed().as_secs(), 0);
-        // Delays of later calls hold.
+        // Delays added afterwards still apply.
         assert_eq!(take(&queue).await, "busy");
         assert_eq!(start.elapsed().as_secs(), 60);
         assert_eq!(queue.get().now_or_never(), None);
@@ -374,16 +380,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn several_workers_get_everything_once() {
+    async fn workers_process_each_key_once() {
         let queue = Workqueue::new(LIMITS);
-        let got: Arc<Mutex<Vec<(usize, u64)>>> = Arc::default();
+        let processed: Arc<Mutex<Vec<(usize, u64)>>> = Arc::default();
         let mut workers: JoinSet<()> = JoinSet::new();
         for worker in 0..4 {
-            let (queue, got) = (queue.clone(), got.clone());
+            let (queue, processed) = (queue.clone(), processed.clone());
             workers.spawn(async move {
                 loop {
                     let key = queue.get().await;
-                    got.lock().unwrap().push((worker, key));
+                    processed.lock().unwrap().push((worker, key));
                     tokio::time::sleep(Duration::from_millis(1)).await;
                     queue.done(&key);
                 }
@@ -395,15 +401,15 @@ mod tests {
             queue.add_after(100 + key, Duration::from_millis(key));
         }
         tokio::time::sleep(seconds(10)).await;
-        let got = got.lock().unwrap();
-        assert_eq!(got.iter().map(|(worker, _)| *worker).collect::<BTreeSet<_>>().len(), 4, "all four get some");
-        let mut all: Vec<u64> = got.iter().map(|(_, key)| *key).collect();
+        let processed = processed.lock().unwrap();
+        assert_eq!(processed.iter().map(|(worker, _)| *worker).collect::<BTreeSet<_>>().len(), 4, "every worker should get a key");
+        let mut all: Vec<u64> = processed.iter().map(|(_, key)| *key).collect();
         all.sort_unstable();
         assert_eq!(all, (0..50).chain(100..150).collect::<Vec<_>>());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dropped_get_loses_nothing() {
+    async fn get_is_cancel_safe() {
         let queue = Workqueue::new(LIMITS);
         for _ in 0..3 {
             let outcome = tokio::time::timeout(seconds(1), queue.get()).await;
@@ -416,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_delay_that_was_taken_back_brings_nothing() {
+    async fn cancel_delay_removes_key() {
         let second = Duration::from_secs(1);
         let queue = Workqueue::new(RetryLimits { base: second, cap: second });
         queue.add_after("gone", second);

@@ -1,12 +1,12 @@
-//! Keeps the status of PodDisruptionBudgets.
+//! The PodDisruptionBudget status controller.
 //!
-//! In: changes of budgets and of Pods. Out: writes of `status`, Events. Never: decides (that is `reconcile::disruption`); overwrites an
-//! eviction that the API server granted meanwhile: the write carries the version that the decision saw.
+//! `piecework_reconcile::disruption` computes the status. Writes are conditional on the cached
+//! resource version, so they cannot overwrite a concurrently granted eviction.
 
 use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes,
 };
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
@@ -24,32 +24,32 @@ use piecework_client::{
 use piecework_reconcile::{disruption, label_selector};
 use std::sync::Arc;
 
-/// Name in Events, as upstream's.
+/// The Event source, as upstream.
 const COMPONENT: &str = "controllermanager";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
-    tasks.follow_clock(&queue);
+    let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
+    tasks.requeue_on_clock_jump(&queue);
     let budgets = &mut informers.disruption_budgets;
     budgets.informer.add_index(BY_NAMESPACE, |budget: &PodDisruptionBudget| budget.metadata.namespace.iter().cloned().collect());
-    let added = queue.clone();
-    budgets.informer.add_handler(move |delta: &Delta<PodDisruptionBudget>| added.add(object_key(&delta.object().metadata)));
-    let (added, cache) = (queue.clone(), budgets.cache.clone());
+    let handler_queue = queue.clone();
+    budgets.informer.add_handler(move |delta: &Delta<PodDisruptionBudget>| handler_queue.add(object_key(&delta.object().metadata)));
+    let (handler_queue, cache) = (queue.clone(), budgets.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-        let (old, new) = delta.sides();
+        let (old, new) = delta.old_and_new();
         if let (Some(old), Some(new)) = (old, new)
-            && decisive(old) == decisive(new)
+            && relevant_fields(old) == relevant_fields(new)
         {
             return;
         }
         let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
         for budget in cache.by_index(BY_NAMESPACE, namespace) {
             if [old, new].into_iter().flatten().any(|pod| selects(&budget, pod)) {
-                added.add(object_key(&budget.metadata));
+                handler_queue.add(object_key(&budget.metadata));
             }
         }
     });
-    let shell = Arc::new(Shell {
+    let controller = Arc::new(DisruptionController {
         client: client.clone(),
         recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
         budgets: informers.disruption_budgets.cache.clone(),
@@ -57,14 +57,14 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         clock: clock.clone(),
     });
     tasks.spawn(async move {
-        shell.budgets.synced().await;
-        shell.pods.synced().await;
-        work(queue, "disruption", |key| shell.sync(key)).await;
+        controller.budgets.synced().await;
+        controller.pods.synced().await;
+        run_worker(queue, "disruption", |key| controller.sync(key)).await;
     });
 }
 
-/// What of a Pod a budget depends on.
-fn decisive(pod: &Pod) -> impl PartialEq + '_ {
+/// Returns the Pod fields that affect a budget.
+fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
     (&pod.metadata.labels, pod.metadata.deletion_timestamp.is_some(), &pod.metadata.uid, is_ready(pod))
 }
 
@@ -73,7 +73,7 @@ fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     label_selector::matches(selector, pod.metadata.labels.as_ref())
 }
 
-struct Shell {
+struct DisruptionController {
     client: Client,
     recorder: Recorder,
     budgets: Cache<PodDisruptionBudget>,
@@ -81,40 +81,40 @@ struct Shell {
     clock: Arc<dyn Clock>,
 }
 
-impl Shell {
-    async fn sync(&self, key: String) -> Result<Again, kube::Error> {
+impl DisruptionController {
+    async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
         let Some(budget) = self.budgets.get(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none()) else {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         };
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         let selected: Vec<Arc<Pod>> = self.pods.by_index(BY_NAMESPACE, namespace).into_iter().filter(|pod| selects(&budget, pod)).collect();
         let now = self.clock.now();
         let plan = disruption::reconcile(&budget, &selected, now);
         if selected.is_empty() {
-            self.tell(&budget, EventType::Normal, "NoPods", "No matching pods found".into());
+            self.publish_event(&budget, EventType::Normal, "NoPods", "No matching pods found".into());
         }
-        if let Some(problem) = plan.problem {
+        if let Some(problem) = plan.error {
             let message = format!("Failed to calculate the number of expected pods: {problem}");
-            self.tell(&budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
+            self.publish_event(&budget, EventType::Warning, "CalculateExpectedPodCountFailed", message);
         }
         if let Some(message) = plan.unmanaged {
-            self.tell(&budget, EventType::Warning, "UnmanagedPods", message);
+            self.publish_event(&budget, EventType::Warning, "UnmanagedPods", message);
         }
         if let Some(status) = plan.status {
             let api: Api<PodDisruptionBudget> = Api::namespaced(self.client.clone(), namespace);
-            let mut wanted = (*budget).clone();
-            wanted.status = Some(status);
-            match api.replace_status(budget.metadata.name.as_deref().unwrap_or_default(), &writes::parameters(), &wanted).await {
+            let mut updated = (*budget).clone();
+            updated.status = Some(status);
+            match api.replace_status(budget.metadata.name.as_deref().unwrap_or_default(), &writes::post_params(), &updated).await {
                 Ok(_) => {}
-                // Another picture will come.
-                Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Again::No),
+                // The conflicting change triggers another sync.
+                Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Requeue::No),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Again::at(plan.look_again, now))
+        Ok(Requeue::at(plan.requeue_at, now))
     }
 
-    fn tell(&self, budget: &PodDisruptionBudget, event_type: EventType, reason: &str, message: String) {
+    fn publish_event(&self, budget: &PodDisruptionBudget, event_type: EventType, reason: &str, message: String) {
         self.recorder.publish(EventNote { object: object_reference(budget), event_type, reason: reason.into(), message });
     }
 }

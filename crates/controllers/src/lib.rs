@@ -47,7 +47,7 @@ use futures::future::BoxFuture;
 use informers::Informers;
 use piecework_client::{
     clock::Clock,
-    clock_jump::jump,
+    clock_jump::wait_for_jump,
     election::{Elector, Timing},
     workqueue::Workqueue,
 };
@@ -55,36 +55,40 @@ use std::{future::Future, sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 pub use volumes::HostVolumes;
 
-/// What the controllers see to.
+/// Selects which controllers run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// Everything that a piecework server needs, nodes and scheduling included.
+    /// All controllers of a piecework server, including the scheduler.
     #[default]
     Everything,
-    /// Jobs, CronJobs and the time to live of finished Jobs, on a server that has no controllers for them.
+    /// The Job, CronJob and TTL controllers, for an API server that has none.
     Workloads,
-    /// Only the Jobs whose `spec.managedBy` has this value, on a server with controllers of its own.
+    /// Only Jobs with this `spec.managedBy` value, alongside a cluster's own controllers.
     ManagedBy(String),
 }
 
+/// Controller configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
+    /// The controllers to run.
     pub scope: Scope,
-    /// Cap of the Pod failure back-off: the seed's six minutes by default.
+    /// Maximum backoff after Pod failures. Defaults to six minutes, as on the Jobs page.
     pub job_backoff_cap: Duration,
+    /// The number of Jobs synced concurrently.
     pub job_workers: usize,
-    /// Zone of CronJobs that name none: the machine's by default (spec/jobs.md 7.1).
+    /// The time zone for CronJobs without `timeZone`. Defaults to the host's (spec/jobs.md 7.1).
     pub local_zone: jiff::tz::TimeZone,
-    /// A node that was not heard of for so long is unknown.
+    /// Time without a heartbeat after which a node's status becomes `Unknown`.
     pub node_monitor_grace_period: Duration,
-    /// How often nodes are looked at although nothing happens.
+    /// How often node health is checked.
     pub node_monitor_period: Duration,
-    /// What the controllers count; whoever starts them shows its text.
+    /// The metrics to record. The caller serves them.
     pub metrics: Arc<metrics::Metrics>,
-    /// Where volumes of the class `local` are made. `None`: they are made by servers that have a place for them.
+    /// Where to provision volumes of the `local` class. `None` leaves this to other servers.
     pub volumes: Option<HostVolumes>,
-    /// Who signs certificates. `None`: requests are left to others.
-    pub authority: Option<Arc<dyn certificates::Authority>>,
+    /// The CA for certificate requests. `None` disables the certificate and bootstrap token
+    /// controllers.
+    pub signer: Option<Arc<dyn certificates::CertificateSigner>>,
 }
 
 impl Default for Options {
@@ -93,12 +97,12 @@ impl Default for Options {
             scope: Scope::default(),
             job_backoff_cap: limits::JOB_BACKOFF_CAP,
             job_workers: limits::JOB_WORKERS,
-            local_zone: cronjob::machine_zone(),
+            local_zone: cronjob::system_time_zone(),
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
             metrics: Arc::default(),
             volumes: None,
-            authority: None,
+            signer: None,
         }
     }
 }
@@ -137,8 +141,8 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
     disruption::start(&mut informers, &client, &clock, &mut tasks);
     endpoints::start(&mut informers, &client, &mut tasks);
     quota::start(&mut informers, &client, &clock, &mut tasks);
-    if let Some(authority) = options.authority.clone() {
-        certificates::start(&mut informers, &client, &clock, authority, &mut tasks);
+    if let Some(signer) = options.signer.clone() {
+        certificates::start(&mut informers, &client, &clock, signer, &mut tasks);
         auth::bootstrap_tokens::start(&mut informers, &client, &clock, &mut tasks);
     }
     volumes::ephemeral::start(&mut informers, &client, &clock, &mut tasks);
@@ -148,41 +152,42 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
     tasks.wait(clock).await;
 }
 
-/// Where the candidates for these controllers meet.
+/// The namespace of the leader Lease.
 pub const LEADER_NAMESPACE: &str = "kube-system";
-/// The Lease they contend for.
+/// The name of the leader Lease.
 pub const LEADER_LEASE: &str = "piecework-controllers";
 
-/// One of several processes that may run the controllers of this scope. `identity`: no other process has it, nor had it.
+/// Creates a leader election candidate for `scope`. `identity` must be unique, even across
+/// restarts.
 pub fn candidate(client: &kube::Client, scope: &Scope, clock: Arc<dyn Clock>, identity: String) -> Elector {
     let lease = match scope {
         Scope::Everything | Scope::Workloads => LEADER_LEASE.to_owned(),
-        // It works beside those, and beside the controllers of other values.
+        // Each manager name has its own Lease, so that they can run side by side.
         Scope::ManagedBy(name) => {
-            let words: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-            words.join("-").to_ascii_lowercase()
+            let parts: Vec<&str> = name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|part| !part.is_empty()).collect();
+            parts.join("-").to_ascii_lowercase()
         }
     };
     Elector::new(client, LEADER_NAMESPACE, &lease, identity, clock)
 }
 
-/// Times of servers that share a store: fail-over in about three seconds.
+/// Election timing for servers that share a store, with failover in about three seconds.
 pub const SERVER_TIMING: Timing =
     Timing { lease: Duration::from_secs(3), renew: Duration::from_secs(2), retry: Duration::from_millis(500) };
 
-/// As `run`, but only while the candidate holds the Lease; then it contends for it again.
+/// Like [`run`], but only while `elector` holds the Lease. Rejoins the election after losing it.
 pub async fn run_elected(elector: &Elector, client: kube::Client, clock: Arc<dyn Clock>, options: Options) {
     loop {
         elector.lead(run(client.clone(), clock.clone(), options.clone())).await;
     }
 }
 
-/// What runs until `run` is dropped.
+/// The controllers' background tasks, which are aborted on drop.
 #[derive(Default)]
 pub struct Tasks {
     set: JoinSet<()>,
-    /// What is done after each jump of the clock, in this order.
-    after_jumps: Vec<Box<dyn Fn() + Send>>,
+    /// Callbacks to run, in order, after each clock jump.
+    jump_callbacks: Vec<Box<dyn Fn() + Send>>,
 }
 
 impl Tasks {
@@ -190,24 +195,24 @@ impl Tasks {
         self.set.spawn(task);
     }
 
-    fn after_jumps(&mut self, act: impl Fn() + Send + 'static) {
-        self.after_jumps.push(Box::new(act));
+    fn on_clock_jump(&mut self, callback: impl Fn() + Send + 'static) {
+        self.jump_callbacks.push(Box::new(callback));
     }
 
-    /// For a queue whose delays stand for times of the clock: after a jump its keys are looked at, and their delays reckoned anew.
-    fn follow_clock<K: Ord + Clone + Send + 'static>(&mut self, queue: &Workqueue<K>) {
+    /// Requeues delayed keys after a clock jump, so that wall-clock deadlines are recomputed.
+    fn requeue_on_clock_jump<K: Ord + Clone + Send + 'static>(&mut self, queue: &Workqueue<K>) {
         let queue = queue.clone();
-        self.after_jumps(move || queue.release_delayed());
+        self.on_clock_jump(move || queue.release_delayed());
     }
 
-    /// Never returns while all is well; a panic in a shell goes on in the caller.
+    /// Runs indefinitely and propagates panics from any task.
     async fn wait(mut self, clock: Arc<dyn Clock>) {
-        let after_jumps = std::mem::take(&mut self.after_jumps);
+        let jump_callbacks = std::mem::take(&mut self.jump_callbacks);
         self.spawn(async move {
             loop {
-                let by = jump(&*clock).await;
-                tracing::info!(seconds = by.as_secs(), "the clock was set, or this machine slept: due times are reckoned anew");
-                after_jumps.iter().for_each(|act| act());
+                let offset = wait_for_jump(&*clock).await;
+                tracing::info!(seconds = offset.as_secs(), "the system clock changed or the host resumed from suspend; recomputing deadlines");
+                jump_callbacks.iter().for_each(|callback| callback());
             }
         });
         while let Some(outcome) = self.set.join_next().await {
@@ -224,29 +229,29 @@ impl Tasks {
 mod tests {
     use super::*;
     use jiff::Timestamp;
-    use piecework_client::{backoff::RetryLimits, clock_jump::CLOCK_LOOK_PERIOD};
+    use piecework_client::{backoff::RetryLimits, clock_jump::CLOCK_CHECK_INTERVAL};
     use tokio::time::Instant;
 
-    /// Always shows the same time, so it is set back all the while.
-    struct Stopped;
+    /// Never advances, which looks like repeated backward jumps.
+    struct FrozenClock;
 
-    impl Clock for Stopped {
+    impl Clock for FrozenClock {
         fn now(&self) -> Timestamp {
             Timestamp::UNIX_EPOCH
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn keys_that_wait_for_a_time_are_looked_at_after_jumps() {
+    async fn requeues_delayed_keys_after_clock_jump() {
         let (queue, mut tasks) = (Workqueue::new(RetryLimits { base: Duration::ZERO, cap: Duration::ZERO }), Tasks::default());
-        tasks.follow_clock(&queue);
-        let running = tokio::spawn(tasks.wait(Arc::new(Stopped)));
-        let begun = Instant::now();
-        for looks in 1..4 {
+        tasks.requeue_on_clock_jump(&queue);
+        let running = tokio::spawn(tasks.wait(Arc::new(FrozenClock)));
+        let start = Instant::now();
+        for checks in 1..4 {
             queue.add_after("tomorrow", Duration::from_secs(86_400));
             assert_eq!(queue.get().await, "tomorrow");
             queue.done(&"tomorrow");
-            assert_eq!(begun.elapsed().as_secs(), looks * CLOCK_LOOK_PERIOD.as_secs());
+            assert_eq!(start.elapsed().as_secs(), checks * CLOCK_CHECK_INTERVAL.as_secs());
         }
         running.abort();
     }

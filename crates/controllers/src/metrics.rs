@@ -19,11 +19,12 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// Foreign values of `spec.managedBy` that get a counter of their own; the rest share one named `other`.
-pub const MANAGERS: usize = 100;
+/// Maximum `spec.managedBy` values with their own series. The rest are counted as `other`.
+pub const MAX_MANAGER_LABELS: usize = 100;
 
-/// The reasons for which this controller lets a Job fail. Whoever writes a status may make up others, and each would be a label for ever.
-const FAILURES: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "FailedIndexes", "MaxFailedIndexesExceeded", "PodFailurePolicy"];
+/// The failure reasons that this controller sets. Clients can write others, which must not become
+/// labels.
+const FAILURE_REASONS: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "FailedIndexes", "MaxFailedIndexesExceeded", "PodFailurePolicy"];
 
 type Labels = Vec<(&'static str, String)>;
 type Counters = Family<Labels, Counter>;
@@ -97,10 +98,10 @@ impl Default for Metrics {
     }
 }
 
-/// What a sync of a Job did, the `action` label.
+/// The `action` label of a Job sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Waited for the caches to show what was asked for before.
+    /// Waited for earlier creations or deletions to be observed.
     Reconciling,
     /// Nothing to create or delete.
     Tracking,
@@ -109,7 +110,7 @@ pub enum Action {
 }
 
 impl Action {
-    fn text(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Action::Reconciling => "reconciling",
             Action::Tracking => "tracking",
@@ -119,78 +120,84 @@ impl Action {
     }
 }
 
-fn result(good: bool, yes: &'static str, no: &'static str) -> &'static str {
-    if good { yes } else { no }
+fn select_label(condition: bool, yes: &'static str, no: &'static str) -> &'static str {
+    if condition { yes } else { no }
 }
 
 impl Metrics {
-    /// One sync of a Job. `completion_mode`: `Indexed` or `NonIndexed`.
-    pub fn job_synced(&self, completion_mode: &str, good: bool, action: Action, took: Duration) {
-        let labels = [("completion_mode", completion_mode), ("result", result(good, "success", "error")), ("action", action.text())];
+    /// Records a Job sync. `completion_mode` is `Indexed` or `NonIndexed`.
+    pub fn record_job_sync(&self, completion_mode: &str, succeeded: bool, action: Action, duration: Duration) {
+        let labels = [("completion_mode", completion_mode), ("result", select_label(succeeded, "success", "error")), ("action", action.as_str())];
         increment(&self.syncs, &labels, 1);
-        observe(&self.sync_duration, &labels, took);
+        observe(&self.sync_duration, &labels, duration);
     }
 
-    /// `failure`: the reason of the condition `Failed`; None: the Job is complete.
-    pub fn job_finished(&self, completion_mode: &str, failure: Option<&str>) {
+    /// Records a finished Job. `failure` is the reason of its `Failed` condition, if any.
+    pub fn record_job_finished(&self, completion_mode: &str, failure: Option<&str>) {
         let labels = [
             ("completion_mode", completion_mode),
-            ("result", result(failure.is_none(), "succeeded", "failed")),
-            ("reason", failure.map_or("", |reason| FAILURES.iter().find(|known| **known == reason).unwrap_or(&"Other"))),
+            ("result", select_label(failure.is_none(), "succeeded", "failed")),
+            ("reason", failure.map_or("", |reason| FAILURE_REASONS.iter().find(|known| **known == reason).unwrap_or(&"Other"))),
         ];
         increment(&self.finished_jobs, &labels, 1);
     }
 
-    pub fn pods_counted(&self, completion_mode: &str, succeeded: u64, failed: u64) {
-        for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.finished_pods, &[("completion_mode", completion_mode), ("result", text)], by);
+    /// Records Pods that were added to a Job's counters.
+    pub fn record_finished_pods(&self, completion_mode: &str, succeeded: u64, failed: u64) {
+        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
+            increment(&self.finished_pods, &[("completion_mode", completion_mode), ("result", text)], count);
         }
     }
 
-    /// `action` as the rule says it: `FailJob`, `FailIndex`, `Ignore` or `Count`.
-    pub fn failure_handled_by_policy(&self, action: &str) {
+    /// Records a matching Pod failure policy rule. `action` is `FailJob`, `FailIndex`, `Ignore` or
+    /// `Count`.
+    pub fn record_failure_policy_match(&self, action: &str) {
         increment(&self.policy_matches, &[("action", action)], 1);
     }
 
-    /// A finished Pod came with the tracking finalizer (`added`), or lost it.
-    pub fn finished_pod_tracked(&self, added: bool) {
-        increment(&self.tracked_pods, &[("event", result(added, "add", "delete"))], 1);
+    /// Records that a Pod finished with the tracking finalizer (`added`) or lost it.
+    pub fn record_pod_tracking(&self, added: bool) {
+        increment(&self.tracked_pods, &[("event", select_label(added, "add", "delete"))], 1);
     }
 
-    pub fn indexes_finished(&self, per_index: bool, succeeded: u64, failed: u64) {
-        for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.finished_indexes, &[("status", text), ("backoffLimit", result(per_index, "perIndex", "global"))], by);
+    /// Records finished indexes. `per_index` is set for Jobs with `backoffLimitPerIndex`.
+    pub fn record_finished_indexes(&self, per_index: bool, succeeded: u64, failed: u64) {
+        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
+            increment(&self.finished_indexes, &[("status", text), ("backoffLimit", select_label(per_index, "perIndex", "global"))], count);
         }
     }
 
-    /// `reason`: `new`, `recreate_terminating_or_failed` or `recreate_failed`.
-    pub fn pods_created(&self, reason: &str, succeeded: u64, failed: u64) {
-        for (text, by) in [("succeeded", succeeded), ("failed", failed)] {
-            increment(&self.pod_creations, &[("reason", reason), ("status", text)], by);
+    /// Records creation attempts. `reason` is `new`, `recreate_terminating_or_failed` or
+    /// `recreate_failed`.
+    pub fn record_pod_creations(&self, reason: &str, succeeded: u64, failed: u64) {
+        for (text, count) in [("succeeded", succeeded), ("failed", failed)] {
+            increment(&self.pod_creations, &[("reason", reason), ("status", text)], count);
         }
     }
 
-    pub fn external_job_seen(&self, manager: &str) {
+    /// Records a Job that is managed by another controller.
+    pub fn record_external_job(&self, manager: &str) {
         let mut managers = self.managers.lock().unwrap_or_else(PoisonError::into_inner);
-        if managers.len() < MANAGERS {
+        if managers.len() < MAX_MANAGER_LABELS {
             managers.insert(manager.to_owned());
         }
         let name = if managers.contains(manager) { manager } else { "other" };
         increment(&self.external_jobs, &[("controller_name", name)], 1);
     }
 
-    pub fn stale_sync_skipped(&self) {
+    /// Records a sync that was skipped because the cache was stale.
+    pub fn record_stale_sync(&self) {
         increment(&self.stale_syncs, &[], 1);
     }
 
-    /// A Job was deleted this long after its TTL was over.
-    pub fn job_cleaned_after(&self, late: Duration) {
-        observe(&self.ttl_delay, &[], late);
+    /// Records the delay between a Job's TTL expiry and its deletion.
+    pub fn record_ttl_deletion(&self, delay: Duration) {
+        observe(&self.ttl_delay, &[], delay);
     }
 
-    /// A CronJob's Job was created this long after its planned time.
-    pub fn cron_job_started_after(&self, late: Duration) {
-        observe(&self.cron_delay, &[], late);
+    /// Records the delay between a scheduled time and the creation of its Job.
+    pub fn record_cron_job_start(&self, delay: Duration) {
+        observe(&self.cron_delay, &[], delay);
     }
 
     /// Encodes all metrics in the Prometheus text format.
@@ -222,24 +229,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_observed_is_told() {
+    fn encodes_recorded_metrics() {
         let metrics = Metrics::default();
         let names = metrics.text();
-        assert!(names.lines().all(|line| line.starts_with("# ")), "nothing observed, no value told: {names}");
+        assert!(names.lines().all(|line| line.starts_with("# ")), "expected no samples: {names}");
         assert_eq!(names.lines().filter(|line| line.starts_with("# TYPE ")).count(), 12);
         assert_eq!(names.lines().filter(|line| line.starts_with("# HELP ")).count(), 12);
-        metrics.job_synced("Indexed", true, Action::PodsCreated, Duration::from_millis(5));
-        metrics.job_synced("Indexed", true, Action::PodsCreated, Duration::from_secs(3600));
-        metrics.job_finished("NonIndexed", None);
-        metrics.job_finished("NonIndexed", Some("BackoffLimitExceeded"));
-        metrics.pods_counted("NonIndexed", 3, 0);
-        metrics.pods_created("recreate_failed", 0, 2);
-        metrics.indexes_finished(true, 1, 0);
-        metrics.finished_pod_tracked(true);
-        metrics.stale_sync_skipped();
-        metrics.external_job_seen("example.com/\"x\\");
-        metrics.job_cleaned_after(Duration::from_millis(100));
-        metrics.cron_job_started_after(Duration::from_secs(600));
+        metrics.record_job_sync("Indexed", true, Action::PodsCreated, Duration::from_millis(5));
+        metrics.record_job_sync("Indexed", true, Action::PodsCreated, Duration::from_secs(3600));
+        metrics.record_job_finished("NonIndexed", None);
+        metrics.record_job_finished("NonIndexed", Some("BackoffLimitExceeded"));
+        metrics.record_finished_pods("NonIndexed", 3, 0);
+        metrics.record_pod_creations("recreate_failed", 0, 2);
+        metrics.record_finished_indexes(true, 1, 0);
+        metrics.record_pod_tracking(true);
+        metrics.record_stale_sync();
+        metrics.record_external_job("example.com/\"x\\");
+        metrics.record_ttl_deletion(Duration::from_millis(100));
+        metrics.record_cron_job_start(Duration::from_secs(600));
         let text = metrics.text();
         let sync = r#"action="pods_created",completion_mode="Indexed",result="success""#;
         for line in [
@@ -263,20 +270,20 @@ mod tests {
             "ttl_after_finished_controller_job_deletion_duration_seconds_count 1".to_owned(),
             r#"cronjob_controller_job_creation_skew_duration_seconds_bucket{le="512"} 0"#.to_owned(),
         ] {
-            assert!(text.lines().any(|shown| shown == line), "{line} in\n{text}");
+            assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
         }
         assert!(!text.contains("succeeded\"} 0") && !text.contains("le=\"1024\""), "{text}");
     }
 
     #[test]
-    fn managers_beyond_the_bound_share_a_counter() {
+    fn managers_beyond_limit_share_counter() {
         let metrics = Metrics::default();
-        for number in 0..MANAGERS + 5 {
-            metrics.external_job_seen(&format!("example.com/{number}"));
+        for number in 0..MAX_MANAGER_LABELS + 5 {
+            metrics.record_external_job(&format!("example.com/{number}"));
         }
-        metrics.external_job_seen("example.com/0");
+        metrics.record_external_job("example.com/0");
         let text = metrics.text();
-        assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), MANAGERS + 1);
+        assert_eq!(text.lines().filter(|line| !line.starts_with('#')).count(), MAX_MANAGER_LABELS + 1);
         assert!(text.contains("{controller_name=\"other\"} 5\n") && text.contains("{controller_name=\"example.com/0\"} 2\n"), "{text}");
     }
 }

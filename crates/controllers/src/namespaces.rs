@@ -1,13 +1,14 @@
-//! Empties namespaces that are being deleted and then lets them go (spec/jobs.md 8, spec/api.md 6.6).
+//! The namespace controller, which empties and finalizes terminating namespaces (spec/jobs.md 8,
+//! spec/api.md 6.6).
 //!
-//! In: namespaces in phase Terminating. Out: deletions of everything in them, Pods first, conditions that say what is left, then `PUT
-//! finalize`. Never: finalizes one in which anything is left; takes anything from under a Pod that runs.
+//! Pods are deleted first, so that running Pods keep the objects they use. Conditions report the
+//! remaining content, and the namespace is finalized only once it is empty.
 
 use crate::{
     Tasks,
     informers::Informers,
     limits, registry,
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::{
@@ -27,125 +28,125 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    namespace::{Left, conditions, others_wait_for},
+    namespace::{RemainingObjects, conditions, blocks_content_deletion},
     ownership::ObjectRef,
 };
 use serde_json::json;
 use std::sync::Arc;
 
-/// `spec.finalizers` entry that this controller takes away.
+/// The `spec.finalizers` entry that this controller removes.
 const FINALIZER: &str = "kubernetes";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
+    let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
     let namespaces = informers.namespaces.cache.clone();
-    let added = queue.clone();
+    let handler_queue = queue.clone();
     informers.namespaces.informer.add_handler(move |delta: &Delta<Namespace>| {
         let namespace = delta.object();
-        if terminating(namespace) {
-            added.add(namespace.metadata.name.clone().unwrap_or_default());
+        if is_terminating(namespace) {
+            handler_queue.add(namespace.metadata.name.clone().unwrap_or_default());
         }
     });
-    // Jobs and Pods may take their time; everything else goes at once.
-    let (emptied, known) = (queue.clone(), namespaces.clone());
+    // Only Jobs and Pods take time to delete.
+    let (handler_queue, cache) = (queue.clone(), namespaces.clone());
     informers
         .pods
         .informer
-        .add_handler(move |delta: &Delta<Pod>| wake(&emptied, &known, delta, delta.object().metadata.namespace.as_deref()));
-    let (emptied, known) = (queue.clone(), namespaces.clone());
+        .add_handler(move |delta: &Delta<Pod>| enqueue_on_delete(&handler_queue, &cache, delta, delta.object().metadata.namespace.as_deref()));
+    let (handler_queue, cache) = (queue.clone(), namespaces.clone());
     informers
         .jobs
         .informer
-        .add_handler(move |delta: &Delta<Job>| wake(&emptied, &known, delta, delta.object().metadata.namespace.as_deref()));
-    let shell = Arc::new(Shell { client: client.clone(), clock: clock.clone(), namespaces });
+        .add_handler(move |delta: &Delta<Job>| enqueue_on_delete(&handler_queue, &cache, delta, delta.object().metadata.namespace.as_deref()));
+    let controller = Arc::new(NamespaceController { client: client.clone(), clock: clock.clone(), namespaces });
     tasks.spawn(async move {
-        shell.namespaces.synced().await;
-        work(queue, "namespace", |key| shell.sync(key)).await;
+        controller.namespaces.synced().await;
+        run_worker(queue, "namespace", |key| controller.sync(key)).await;
     });
 }
 
-fn wake<K>(queue: &Workqueue<String>, namespaces: &Cache<Namespace>, delta: &Delta<K>, namespace: Option<&str>) {
+fn enqueue_on_delete<K>(queue: &Workqueue<String>, namespaces: &Cache<Namespace>, delta: &Delta<K>, namespace: Option<&str>) {
     let Some(namespace) = namespace.filter(|_| matches!(delta, Delta::Deleted(_))) else { return };
-    if namespaces.get(namespace).is_some_and(|namespace| terminating(&namespace)) {
+    if namespaces.get(namespace).is_some_and(|namespace| is_terminating(&namespace)) {
         queue.add(namespace.to_owned());
     }
 }
 
-fn terminating(namespace: &Namespace) -> bool {
+fn is_terminating(namespace: &Namespace) -> bool {
     namespace.metadata.deletion_timestamp.is_some()
 }
 
-struct Shell {
+struct NamespaceController {
     client: Client,
     clock: Arc<dyn Clock>,
     namespaces: Cache<Namespace>,
 }
 
-impl Shell {
-    async fn sync(&self, name: String) -> Result<Again, kube::Error> {
-        if !self.namespaces.get(&name).is_some_and(|namespace| terminating(&namespace)) {
-            return Ok(Again::No);
+impl NamespaceController {
+    async fn sync(&self, name: String) -> Result<Requeue, kube::Error> {
+        if !self.namespaces.get(&name).is_some_and(|namespace| is_terminating(&namespace)) {
+            return Ok(Requeue::No);
         }
         let namespaces: Api<Namespace> = Api::all(self.client.clone());
-        let Some(mut namespace) = namespaces.get_opt(&name).await?.filter(terminating) else { return Ok(Again::No) };
-        let mut left = Vec::new();
-        for resource in registry::contents().into_iter().map(registry::resource) {
+        let Some(mut namespace) = namespaces.get_opt(&name).await?.filter(is_terminating) else { return Ok(Requeue::No) };
+        let mut remaining = Vec::new();
+        for resource in registry::namespaced_kinds().into_iter().map(registry::resource) {
             let api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &name, &resource);
             let listed = api.list_metadata(&ListParams::default()).await?.items.into_iter().map(|object| object.metadata);
-            let staying: Vec<ObjectRef> =
-                listed.filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| ObjectRef::of(&meta)).collect();
-            // Somebody may have forced its end meanwhile, and made another of that name.
-            if !staying.is_empty() && namespaces.get_opt(&name).await?.is_none_or(|now| now.metadata.uid != namespace.metadata.uid) {
-                return Ok(Again::No);
+            let to_delete: Vec<ObjectRef> =
+                listed.filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| ObjectRef::from_meta(&meta)).collect();
+            // The namespace may have been force-deleted and recreated in the meantime.
+            if !to_delete.is_empty() && namespaces.get_opt(&name).await?.is_none_or(|current| current.metadata.uid != namespace.metadata.uid) {
+                return Ok(Requeue::No);
             }
-            for some in staying.chunks(crate::limits::REQUESTS_PER_STAGE) {
-                writes::each(some.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background)).collect()).await?;
+            for batch in to_delete.chunks(crate::limits::REQUESTS_PER_STAGE) {
+                writes::run_all(batch.iter().map(|object| writes::delete(&api, object, PropagationPolicy::Background)).collect()).await?;
             }
-            let pods = resource.kind == "Pod" && resource.group.is_empty();
-            let (finalizers, wait) = if pods { self.pods(&name).await? } else { (finalizers(&api).await?, false) };
+            let is_pod = resource.kind == "Pod" && resource.group.is_empty();
+            let (finalizers, wait) = if is_pod { self.remaining_pods(&name).await? } else { (list_finalizers(&api).await?, false) };
             if !finalizers.is_empty() {
-                left.push(Left { resource: resource.plural, group: resource.group, finalizers });
+                remaining.push(RemainingObjects { resource: resource.plural, group: resource.group, finalizers });
             }
             if wait {
                 break;
             }
         }
-        let known = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-        if let Some(conditions) = conditions(&left, known, self.clock.now()) {
-            // Not to another of that name, which would then be finalized in its place.
+        let old_conditions = namespace.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+        if let Some(conditions) = conditions(&remaining, old_conditions, self.clock.now()) {
+            // The UID precondition prevents finalizing a recreated namespace.
             let document = Patch::Merge(json!({"metadata": {"uid": namespace.metadata.uid}, "status": {"conditions": conditions}}));
             namespace = match patch_status(&namespaces, &name, FIELD_MANAGER, &document).await {
-                Err(error) if is_not_found(&error) => return Ok(Again::No),
-                written => written?,
+                Err(error) if is_not_found(&error) => return Ok(Requeue::No),
+                result => result?,
             };
         }
-        if !left.is_empty() {
-            // Whatever is left wakes this again when it goes; the delay is for kinds that are not watched.
-            return Ok(Again::After(limits::RETRY_BASE));
+        if !remaining.is_empty() {
+            // Job and Pod deletions trigger a sync. Poll for the other kinds.
+            return Ok(Requeue::After(limits::RETRY_BASE));
         }
         if let Some(finalizers) = namespace.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {
             finalizers.retain(|finalizer| finalizer != FINALIZER);
         }
         match namespaces.replace_subresource("finalize", &name, &PostParams::default(), &namespace).await {
-            Err(error) if is_not_found(&error) => Ok(Again::No),
-            Err(error) if is_conflict(&error) => Ok(Again::After(limits::CATCH_UP_BASE)),
-            outcome => outcome.map(|_| Again::No),
+            Err(error) if is_not_found(&error) => Ok(Requeue::No),
+            Err(error) if is_conflict(&error) => Ok(Requeue::After(limits::CONFLICT_RETRY_BASE)),
+            outcome => outcome.map(|_| Requeue::No),
         }
     }
 
-    /// The finalizers of each Pod that is left, and whether the other objects have to wait for one of them.
-    async fn pods(&self, namespace: &str) -> Result<(Vec<Vec<String>>, bool), kube::Error> {
+    /// Returns the finalizers of each remaining Pod, and whether deleting other kinds must wait.
+    async fn remaining_pods(&self, namespace: &str) -> Result<(Vec<Vec<String>>, bool), kube::Error> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace).list(&ListParams::default()).await?.items;
         let wait = pods.iter().any(|pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
-            others_wait_for(&pod.metadata, phase)
+            blocks_content_deletion(&pod.metadata, phase)
         });
         Ok((pods.into_iter().map(|pod| pod.metadata.finalizers.unwrap_or_default()).collect(), wait))
     }
 }
 
-/// Those of each object that is left.
-async fn finalizers(api: &Api<DynamicObject>) -> Result<Vec<Vec<String>>, kube::Error> {
-    let left = api.list_metadata(&ListParams::default()).await?.items.into_iter();
-    Ok(left.map(|object| object.metadata.finalizers.unwrap_or_default()).collect())
+/// Returns the finalizers of each remaining object.
+async fn list_finalizers(api: &Api<DynamicObject>) -> Result<Vec<Vec<String>>, kube::Error> {
+    let remaining = api.list_metadata(&ListParams::default()).await?.items.into_iter();
+    Ok(remaining.map(|object| object.metadata.finalizers.unwrap_or_default()).collect())
 }

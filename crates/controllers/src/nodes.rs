@@ -1,11 +1,12 @@
-//! The node controller's shell: who is heard of, and what follows for nodes and their Pods (spec/jobs.md 9.7).
+//! The node lifecycle controller (spec/jobs.md 9.7).
 //!
-//! In: the Node, Lease and Pod caches, a clock that does not jump. Out: conditions and taints of nodes, evictions, Events. Never: decides.
+//! Tracks heartbeats on the monotonic clock, and applies the conditions, taints and evictions that
+//! `piecework_reconcile::node` plans.
 
 use crate::{
     Options, Tasks,
     informers::{BY_NODE, Informers},
-    worker::complain,
+    worker::log_sync_error,
     writes::{self, FIELD_MANAGER},
 };
 use jiff::{SignedDuration, Timestamp};
@@ -24,7 +25,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    node::{EVICTION_MESSAGE, SILENCE, Seen, Step, reconcile},
+    node::{EVICTION_MESSAGE, DEFAULT_GRACE_PERIOD, ObservedNode, Step, reconcile},
     ownership::ObjectRef,
 };
 use serde_json::json;
@@ -33,7 +34,7 @@ use tokio::{sync::Notify, time::Instant};
 
 /// Source component of Events about nodes.
 pub const NODE_COMPONENT: &str = "node-controller";
-/// Source component of Events about Pods that have to leave.
+/// Source component of Events about evicted Pods.
 pub const EVICTION_COMPONENT: &str = "taint-eviction-controller";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
@@ -41,19 +42,19 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
     let wake = changed.clone();
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
         let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
-        let matters = match delta {
+        let is_relevant = match delta {
             Delta::Updated { old, new } => {
                 taints(old) != taints(new)
                     || piecework_reconcile::node::state(old) != piecework_reconcile::node::state(new)
-                    || piecework_reconcile::node::closed(old) != piecework_reconcile::node::closed(new)
+                    || piecework_reconcile::node::no_schedule_keys(old) != piecework_reconcile::node::no_schedule_keys(new)
             }
             Delta::Added(_) | Delta::Deleted(_) => true,
         };
-        if matters {
+        if is_relevant {
             wake.notify_one();
         }
     });
-    let mut shell = Shell {
+    let mut controller = NodeController {
         client: client.clone(),
         clock: clock.clone(),
         nodes: informers.nodes.cache.clone(),
@@ -61,35 +62,35 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         pods: informers.pods.cache.clone(),
         node_recorder: Recorder::new(client.clone(), NODE_COMPONENT, clock.clone()),
         pod_recorder: Recorder::new(client.clone(), EVICTION_COMPONENT, clock.clone()),
-        heard: BTreeMap::new(),
-        given_up: None,
-        grace: SignedDuration::try_from(options.node_monitor_grace_period).unwrap_or(SILENCE),
+        heartbeats: BTreeMap::new(),
+        last_eviction_taint: None,
+        grace: SignedDuration::try_from(options.node_monitor_grace_period).unwrap_or(DEFAULT_GRACE_PERIOD),
         period: options.node_monitor_period,
     };
     tasks.spawn(async move {
-        shell.nodes.synced().await;
-        shell.leases.synced().await;
-        shell.pods.synced().await;
+        controller.nodes.synced().await;
+        controller.leases.synced().await;
+        controller.pods.synced().await;
         loop {
-            let again = shell.look().await;
+            let next_check = controller.sync().await;
             tokio::select! {
                 biased;
                 () = changed.notified() => {}
-                () = tokio::time::sleep(again) => {}
+                () = tokio::time::sleep(next_check) => {}
             }
         }
     });
 }
 
-/// The last sign of life of a node, and when it was seen to be new.
-struct Heard {
-    sign: String,
-    at: Instant,
-    first_at: Instant,
+/// A node's latest heartbeat and when it was first observed.
+struct Heartbeat {
+    fingerprint: String,
+    observed_at: Instant,
+    registered_at: Instant,
     node: ObjectReference,
 }
 
-struct Shell {
+struct NodeController {
     client: Client,
     clock: Arc<dyn Clock>,
     nodes: Cache<Node>,
@@ -97,84 +98,84 @@ struct Shell {
     pods: Cache<Pod>,
     node_recorder: Recorder,
     pod_recorder: Recorder,
-    /// By the UID of the node.
-    heard: BTreeMap<String, Heard>,
-    given_up: Option<Timestamp>,
-    /// How long a node may be silent.
+    /// Keyed by node UID.
+    heartbeats: BTreeMap<String, Heartbeat>,
+    last_eviction_taint: Option<Timestamp>,
+    /// The allowed time between heartbeats.
     grace: SignedDuration,
-    /// How often to look although nothing changes.
+    /// The interval between periodic checks.
     period: Duration,
 }
 
-impl Shell {
-    /// Looks at all nodes once; how long to sleep if nothing changes.
-    async fn look(&mut self) -> Duration {
-        let seen = self.seen();
+impl NodeController {
+    /// Checks all nodes and returns the delay until the next check.
+    async fn sync(&mut self) -> Duration {
+        let observed = self.observe_nodes();
         let now = self.clock.now();
-        let plan = reconcile(&seen, self.grace, self.given_up, now);
+        let plan = reconcile(&observed, self.grace, self.last_eviction_taint, now);
         for step in plan.steps {
-            let given_up = matches!(step, Step::Taints { given_up: true, .. });
-            match self.carry_out(&step, &seen, now).await {
-                Ok(()) if given_up => self.given_up = Some(now),
+            let starts_eviction = matches!(step, Step::Taints { starts_eviction: true, .. });
+            match self.apply(&step, &observed, now).await {
+                Ok(()) if starts_eviction => self.last_eviction_taint = Some(now),
                 Ok(()) => {}
                 Err(error) if is_not_found(&error) => {}
-                Err(error) => complain("nodes", &step, &error),
+                Err(error) => log_sync_error("nodes", &step, &error),
             }
         }
-        plan.again.and_then(|again| Duration::try_from(again.duration_since(now)).ok()).map_or(self.period, |again| again.min(self.period))
+        plan.requeue_at.and_then(|next_check| Duration::try_from(next_check.duration_since(now)).ok()).map_or(self.period, |next_check| next_check.min(self.period))
     }
 
-    /// All nodes in the order of their names, with the time since their last sign of life.
-    fn seen(&mut self) -> Vec<Seen> {
+    /// Returns all nodes sorted by name, with the time since their last heartbeat.
+    fn observe_nodes(&mut self) -> Vec<ObservedNode> {
         let nodes = self.nodes.list();
         let now = Instant::now();
-        let mut heard = BTreeMap::new();
-        let mut seen: Vec<Seen> = Vec::new();
+        let mut heartbeats = BTreeMap::new();
+        let mut observed: Vec<ObservedNode> = Vec::new();
         for node in nodes {
             let name = node.metadata.name.clone().unwrap_or_default();
-            let sign = sign_of_life(&node, self.leases.get(&format!("{}/{name}", node_lease::NAMESPACE)).as_deref());
+            let fingerprint = heartbeat_fingerprint(&node, self.leases.get(&format!("{}/{name}", node_lease::NAMESPACE)).as_deref());
             let uid = node.metadata.uid.clone().unwrap_or_default();
-            let last = match self.heard.remove(&uid) {
-                Some(last) if last.sign == sign => last,
-                Some(last) => Heard { sign, at: now, ..last },
+            let last = match self.heartbeats.remove(&uid) {
+                Some(last) if last.fingerprint == fingerprint => last,
+                Some(last) => Heartbeat { fingerprint, observed_at: now, ..last },
                 None => {
                     let node = object_reference(&*node);
-                    self.tell(&node, "RegisteredNode", format!("Registered Node {name} in Controller"));
-                    Heard { sign, at: now, first_at: now, node }
+                    self.publish_event(&node, "RegisteredNode", format!("Registered Node {name} in Controller"));
+                    Heartbeat { fingerprint, observed_at: now, registered_at: now, node }
                 }
             };
-            let [silent, known] = [last.at, last.first_at].map(|at| SignedDuration::try_from(now - at).unwrap_or(SignedDuration::MAX));
-            heard.insert(uid, last);
-            seen.push(Seen { node, silent, known, pods: self.pods.by_index(BY_NODE, &name) });
+            let [since_heartbeat, observed_for] = [last.observed_at, last.registered_at].map(|observed_at| SignedDuration::try_from(now - observed_at).unwrap_or(SignedDuration::MAX));
+            heartbeats.insert(uid, last);
+            observed.push(ObservedNode { node, since_heartbeat, observed_for, pods: self.pods.by_index(BY_NODE, &name) });
         }
-        for gone in std::mem::replace(&mut self.heard, heard).into_values() {
-            self.tell(
-                &gone.node,
+        for removed in std::mem::replace(&mut self.heartbeats, heartbeats).into_values() {
+            self.publish_event(
+                &removed.node,
                 "RemovingNode",
-                format!("Removing Node {} from Controller", gone.node.name.as_deref().unwrap_or_default()),
+                format!("Removing Node {} from Controller", removed.node.name.as_deref().unwrap_or_default()),
             );
         }
-        seen.sort_by(|one, other| one.node.metadata.name.cmp(&other.node.metadata.name));
-        seen
+        observed.sort_by(|left, right| left.node.metadata.name.cmp(&right.node.metadata.name));
+        observed
     }
 
-    fn tell(&self, node: &ObjectReference, reason: &str, what: String) {
-        let message = format!("Node {} event: {what}", node.name.as_deref().unwrap_or_default());
+    fn publish_event(&self, node: &ObjectReference, reason: &str, detail: String) {
+        let message = format!("Node {} event: {detail}", node.name.as_deref().unwrap_or_default());
         self.node_recorder.publish(EventNote { object: node.clone(), event_type: EventType::Normal, reason: reason.into(), message });
     }
 
-    async fn carry_out(&self, step: &Step, seen: &[Seen], now: Timestamp) -> Result<(), Error> {
+    async fn apply(&self, step: &Step, observed: &[ObservedNode], now: Timestamp) -> Result<(), Error> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         match step {
-            Step::Conditions { node, conditions, lost } => {
+            Step::Conditions { node, conditions, was_ready } => {
                 let document = json!({"metadata": {"uid": node.uid}, "status": {"conditions": conditions}});
                 patch_status::<Node>(&nodes, &node.name, FIELD_MANAGER, &Patch::Strategic(document)).await?;
-                if let Some(seen) = seen.iter().find(|seen| *lost && seen.node.metadata.uid.as_deref() == Some(&node.uid)) {
+                if let Some(observed) = observed.iter().find(|observed| *was_ready && observed.node.metadata.uid.as_deref() == Some(&node.uid)) {
                     let message = format!("Node {} status is now: NodeNotReady", node.name);
-                    let object = object_reference(&*seen.node);
+                    let object = object_reference(&*observed.node);
                     self.node_recorder.publish(EventNote { object, event_type: EventType::Normal, reason: "NodeNotReady".into(), message });
-                    // Their status stays as their node has last told it.
-                    for object in seen.pods.iter().map(|pod| object_reference(&**pod)) {
+                    // The Pods keep the status that the node last reported.
+                    for object in observed.pods.iter().map(|pod| object_reference(&**pod)) {
                         let (reason, message) = ("NodeNotReady".into(), "Node is not ready".into());
                         self.node_recorder.publish(EventNote { object, event_type: EventType::Warning, reason, message });
                     }
@@ -185,19 +186,19 @@ impl Shell {
                 let document = json!({"metadata": {"uid": node.uid, "resourceVersion": node.resource_version}, "spec": {"taints": taints}});
                 patch::<Node>(&nodes, &node.name, FIELD_MANAGER, &Patch::Merge(document)).await.map(drop)
             }
-            Step::Evict(pod) => self.evict(pod, seen, now).await,
+            Step::Evict(pod) => self.evict(pod, observed, now).await,
         }
     }
 
-    async fn evict(&self, pod: &ObjectRef, seen: &[Seen], now: Timestamp) -> Result<(), Error> {
+    async fn evict(&self, pod: &ObjectRef, observed: &[ObservedNode], now: Timestamp) -> Result<(), Error> {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &pod.namespace);
-        let mut shown = seen.iter().flat_map(|seen| &seen.pods).filter(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid));
-        let generation = shown.next().and_then(|shown| shown.metadata.generation);
-        if !writes::disrupt(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await? {
+        let mut cached = observed.iter().flat_map(|observed| &observed.pods).filter(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid));
+        let generation = cached.next().and_then(|cached| cached.metadata.generation);
+        if !writes::mark_disrupted(&api, pod, writes::disruption_target(generation, "DeletionByTaintManager", EVICTION_MESSAGE, now)).await? {
             return Ok(());
         }
         writes::delete(&api, pod, PropagationPolicy::Background).await?;
-        if let Some(pod) = seen.iter().flat_map(|seen| &seen.pods).find(|shown| shown.metadata.uid.as_deref() == Some(&pod.uid)) {
+        if let Some(pod) = observed.iter().flat_map(|observed| &observed.pods).find(|cached| cached.metadata.uid.as_deref() == Some(&pod.uid)) {
             let name = pod.metadata.name.as_deref().unwrap_or_default();
             let message = format!("Marking for deletion Pod {}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default());
             let object = object_reference(&**pod);
@@ -207,8 +208,8 @@ impl Shell {
     }
 }
 
-/// What changes whenever the agent says anything: the renewal of its Lease, the heartbeat in its Ready condition.
-fn sign_of_life(node: &Node, lease: Option<&Lease>) -> String {
+/// Returns a value that changes with every Lease renewal or Ready heartbeat.
+fn heartbeat_fingerprint(node: &Node, lease: Option<&Lease>) -> String {
     let renewed = lease.and_then(|lease| lease.spec.as_ref()?.renew_time.clone()).map(|time| time.0.to_string());
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
     let ready = conditions.iter().find(|condition| condition.type_ == "Ready");

@@ -1,18 +1,15 @@
-//! The registry of kinds as controllers need it: every served kind can be listed, watched and deleted without a Rust type of its own.
-//!
-//! In: rows of `piecework_api::kinds`. Out: resources of the generic API, and an object that is only metadata. Never: a list of kinds
-//! that must be kept in step with the registry by hand.
+//! Dynamic access to all served kinds, derived from `piecework_api::kinds`.
 
 use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
 use piecework_api::kinds::{self, Kind};
 
-/// There are too many of them, and they go by themselves. Their deletion knows no policy.
-const UNFOLLOWED: &[(&str, &str)] = &[("", "Event"), ("events.k8s.io", "Event")];
+/// Events are numerous, expire on their own and ignore propagation policies.
+const UNWATCHED_KINDS: &[(&str, &str)] = &[("", "Event"), ("events.k8s.io", "Event")];
 
-/// Any object, of which only the metadata is asked for.
+/// The metadata of an object of any kind.
 pub type OnlyMetadata = PartialObjectMeta<DynamicObject>;
 
-/// The kind as the generic API wants it.
+/// Converts a kind for use with the dynamic API.
 pub fn resource(kind: &Kind) -> ApiResource {
     ApiResource {
         group: kind.group.into(),
@@ -23,25 +20,25 @@ pub fn resource(kind: &Kind) -> ApiResource {
     }
 }
 
-/// Kinds whose metadata the garbage collector follows.
-pub fn followed() -> impl Iterator<Item = &'static Kind> {
-    kinds::kinds().iter().filter(|kind| !UNFOLLOWED.contains(&(kind.group, kind.kind)))
+/// Returns the kinds that the garbage collector watches.
+pub fn watched_kinds() -> impl Iterator<Item = &'static Kind> {
+    kinds::kinds().iter().filter(|kind| !UNWATCHED_KINDS.contains(&(kind.group, kind.kind)))
 }
 
-/// What a namespace holds, in the order in which it is emptied: Pods, which may rely on the rest, then owners before what they own, Events
-/// last.
-pub fn contents() -> Vec<&'static Kind> {
-    let place = |kind: &Kind| match (kind.group, kind.kind) {
+/// Returns the namespaced kinds in deletion order: Pods first because they use the others, then
+/// owners before dependents, and Events last.
+pub fn namespaced_kinds() -> Vec<&'static Kind> {
+    let rank = |kind: &Kind| match (kind.group, kind.kind) {
         ("", "Pod") => 0,
         ("batch", "CronJob") => 1,
         ("batch", "Job") => 2,
-        // The same objects as the core group's.
+        // An alias of core Events.
         ("events.k8s.io", _) => 5,
         (_, "Event") => 4,
         _ => 3,
     };
-    let mut kinds: Vec<&Kind> = kinds::kinds().iter().filter(|kind| kind.namespaced() && place(kind) < 5).collect();
-    kinds.sort_by_key(|kind| place(kind));
+    let mut kinds: Vec<&Kind> = kinds::kinds().iter().filter(|kind| kind.namespaced() && rank(kind) < 5).collect();
+    kinds.sort_by_key(|kind| rank(kind));
     kinds
 }
 
@@ -51,7 +48,7 @@ mod tests {
 
     #[test]
     fn pods_are_deleted_first_and_events_last() {
-        let contents: Vec<_> = contents().iter().map(|kind| kind.kind).collect();
+        let contents: Vec<_> = namespaced_kinds().iter().map(|kind| kind.kind).collect();
         assert_eq!(&contents[..3], ["Pod", "CronJob", "Job"]);
         assert_eq!(contents.last(), Some(&"Event"));
         assert_eq!(contents.iter().filter(|kind| **kind == "Event").count(), 1);

@@ -1,13 +1,10 @@
-//! Workers on a queue: take a key, sync it, come back when told.
-//!
-//! In: a queue and a sync function. Out: calls, each key with one worker at a time. Never: gives up on a key; failures come back with
-//! growing delay.
+//! The worker loop shared by the controllers. Failed keys are retried indefinitely with backoff.
 
 use crate::limits;
 use jiff::Timestamp;
 use piecework_client::{
     backoff::RetryLimits,
-    error_log::{Told, is_ordinary, plain},
+    error_log::{RecentErrors, is_stale_cache_error, format_api_error},
     workqueue::Workqueue,
 };
 use std::{
@@ -16,62 +13,62 @@ use std::{
     time::Duration,
 };
 
-/// When to look at a key again without an event.
+/// When to sync a key again if no event arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Again {
+pub enum Requeue {
     No,
     After(Duration),
 }
 
-impl Again {
-    /// `None`: only an event brings the key back.
+impl Requeue {
+    /// Requeues at the given time, or not at all for `None`.
     pub fn at(at: Option<Timestamp>, now: Timestamp) -> Self {
-        at.map_or(Again::No, |at| Again::After(until(at, now)))
+        at.map_or(Requeue::No, |at| Requeue::After(duration_until(at, now)))
     }
 }
 
-/// Nothing for a time that has come.
-pub fn until(at: Timestamp, now: Timestamp) -> Duration {
-    Duration::try_from(at.duration_since(now)).unwrap_or(Duration::ZERO)
+/// Returns the time until `deadline`, or zero if it has passed.
+pub fn duration_until(deadline: Timestamp, now: Timestamp) -> Duration {
+    Duration::try_from(deadline.duration_since(now)).unwrap_or(Duration::ZERO)
 }
 
-/// By all workers: without rights, or without a server, all of them fail in the same way.
-static TOLD: Told = Told::nothing();
+/// Shared by all workers, because an outage or a missing permission fails them all in the same way.
+static RECENT_ERRORS: RecentErrors = RecentErrors::new();
 
-// After a failed sync.
+/// Backoff after a failed sync.
 pub const RETRY: RetryLimits = RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP };
-// The same where a cache only has to catch up.
-pub const CATCH_UP: RetryLimits = RetryLimits { base: limits::CATCH_UP_BASE, cap: limits::RETRY_CAP };
+/// A faster backoff for failures that usually come from a stale cache.
+pub const CONFLICT_RETRY: RetryLimits = RetryLimits { base: limits::CONFLICT_RETRY_BASE, cap: limits::RETRY_CAP };
 
-/// Logs a failure that is tried again: as a warning if it is news. `what` names the work, `key` what it was for.
-pub fn complain(what: &'static str, key: &impl Debug, error: &impl Display) {
-    let line = plain(error);
-    // Other numbers are no news: a full server names its bytes in each refusal.
-    if !is_ordinary(&line) && TOLD.is_news(&line.replace(char::is_numeric, "")) {
-        tracing::warn!(what, ?key, "sync failed; it will be tried again: {line}");
+/// Logs a sync error: as a warning if it is new and unexpected, and at debug level otherwise.
+pub fn log_sync_error(controller: &'static str, key: &impl Debug, error: &impl Display) {
+    let message = format_api_error(error);
+    // Ignore digits when deduplicating, because errors from a full store include its size.
+    if !is_stale_cache_error(&message) && RECENT_ERRORS.insert(&message.replace(char::is_numeric, "")) {
+        tracing::warn!(controller, ?key, "sync failed; will retry: {message}");
     } else {
-        tracing::debug!(what, ?key, "sync failed again: {line}");
+        tracing::debug!(controller, ?key, "sync failed again: {message}");
     }
 }
 
-/// One worker, for ever. `what` names the work in logs.
-pub async fn work<K, E, F>(queue: Workqueue<K>, what: &'static str, sync: impl Fn(K) -> F)
+/// Processes keys from `queue` forever. `controller` identifies the worker in logs.
+pub async fn run_worker<K, E, F>(queue: Workqueue<K>, controller: &'static str, sync: impl Fn(K) -> F)
 where
     K: Ord + Clone + Debug,
     E: Display,
-    F: Future<Output = Result<Again, E>>,
+    F: Future<Output = Result<Requeue, E>>,
 {
     loop {
         let key = queue.get().await;
         match sync(key.clone()).await {
-            Ok(again) => {
+            Ok(requeue) => {
                 queue.forget(&key);
-                if let Again::After(delay) = again {
+                if let Requeue::After(delay) = requeue {
                     queue.add_after(key.clone(), delay);
                 }
             }
             Err(error) => {
-                complain(what, &key, &error);
+                log_sync_error(controller, &key, &error);
                 queue.add_rate_limited(key.clone());
             }
         }

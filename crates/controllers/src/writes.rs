@@ -1,7 +1,7 @@
-//! Writes that several shells make (finalizers, owner references, disruptions, deletions), and what an answer means.
+//! Writes and error predicates shared by the controllers.
 //!
-//! In: an `Api`, the object a decision was made on. Out: what the server said; "it is gone already" counts as done. Never: a write without
-//! a UID precondition.
+//! Every write has a UID precondition. Deletions and metadata removals succeed if the object is
+//! already gone.
 
 use crate::limits::{DISRUPTION_CONFLICTS, REQUESTS_PER_STAGE};
 use futures::{StreamExt, stream};
@@ -11,10 +11,10 @@ use kube::{
     Error, Resource,
     api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
 };
-use piecework_api::{pod::has_ended, strategy::time};
+use piecework_api::{pod::has_terminated, strategy::time};
 use piecework_client::Api;
 use piecework_client::{
-    metadata_only::{self, Written},
+    metadata_only::{self, StoredVersion},
     patch::{Patch, is_conflict, patch_status},
     path::find,
 };
@@ -23,39 +23,47 @@ use piecework_reconcile::ownership::ObjectRef;
 use serde_json::{Value, json};
 use std::fmt::Debug;
 
-/// Field manager of all that controllers write.
+/// The field manager for all controller writes.
 pub const FIELD_MANAGER: &str = "piecework-controllers";
 
-/// For POST and PUT.
-pub fn parameters() -> PostParams {
+/// Returns the parameters for POST and PUT requests.
+pub fn post_params() -> PostParams {
     PostParams { field_manager: Some(FIELD_MANAGER.into()), ..PostParams::default() }
 }
 
+/// The result of a successful write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Done {
-    Now,
-    /// The object, or the object of that UID, does not exist any more.
-    WasGone,
+pub enum WriteOutcome {
+    Applied,
+    /// No object with this UID exists.
+    AlreadyDeleted,
 }
 
-/// Removes one finalizer; with `unchanged` only if the object is still as the decision saw it. Out: its new version, or None when it
-/// was gone.
-pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, unchanged: bool) -> Result<Option<Written>, Error>
+/// Removes a finalizer. Returns the new version, or `None` if the object no longer exists.
+///
+/// # Errors
+///
+/// Fails if the request fails, or if `if_unchanged` is set and the resource version differs.
+pub async fn remove_finalizer<K>(api: &Api<K>, object: &ObjectRef, finalizer: &str, if_unchanged: bool) -> Result<Option<StoredVersion>, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     let mut metadata = piecework_json::json!({"uid": object.uid, "$deleteFromPrimitiveList/finalizers": [finalizer]});
-    if unchanged {
+    if if_unchanged {
         metadata["resourceVersion"] = object.resource_version.clone().into();
     }
     match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(piecework_json::json!({"metadata": metadata}))).await {
         Ok(stored) => Ok(Some(stored)),
-        Err(error) => finish(api, object, error, unchanged).await.map(|_| None),
+        Err(error) => resolve_error(api, object, error, if_unchanged).await.map(|_| None),
     }
 }
 
-/// Removes owner references by UID, if the object is still as the decision saw it.
-pub async fn drop_owners<K>(api: &Api<K>, object: &ObjectRef, owner_uids: &[String], finalizers: &[&str]) -> Result<Done, Error>
+/// Removes owner references by UID, along with `finalizers`.
+///
+/// # Errors
+///
+/// Fails if the resource version differs or the request fails.
+pub async fn drop_owners<K>(api: &Api<K>, object: &ObjectRef, owner_uids: &[String], finalizers: &[&str]) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
@@ -65,12 +73,13 @@ where
         metadata["$deleteFromPrimitiveList/finalizers"] = json!(finalizers);
     }
     match metadata_only::patch(api, &object.name, FIELD_MANAGER, &Patch::Strategic(json!({"metadata": metadata}))).await {
-        Ok(_) => Ok(Done::Now),
-        Err(error) => finish(api, object, error, true).await,
+        Ok(_) => Ok(WriteOutcome::Applied),
+        Err(error) => resolve_error(api, object, error, true).await,
     }
 }
 
-/// The condition by which a Job tells a Pod that had to leave from one that failed. `generation`: that of the Pod the decision was made on.
+/// Builds the `DisruptionTarget` condition, which lets a Job distinguish disruptions from failures.
+/// `generation` becomes `observedGeneration`.
 pub fn disruption_target(generation: Option<i64>, reason: &str, message: &str, now: Timestamp) -> Value {
     let mut condition =
         json!({"type": "DisruptionTarget", "status": "True", "reason": reason, "message": message, "lastTransitionTime": time(now)});
@@ -80,52 +89,70 @@ pub fn disruption_target(generation: Option<i64>, reason: &str, message: &str, n
     condition
 }
 
-/// Says why the Pod has to leave; to be followed by its deletion. `target`: the condition, made by `disruption_target`. Out: false if it
-/// has ended or gone since the decision. With the condition its Job would take a real failure for a disruption.
-pub async fn disrupt(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<bool, Error> {
+/// Adds the [`disruption_target`] condition to a Pod that is about to be deleted.
+///
+/// Returns `false` if the Pod finished or was replaced in the meantime, so that a real failure is
+/// not mistaken for a disruption.
+///
+/// # Errors
+///
+/// Fails if a request fails, including when the Pod is not found.
+pub async fn mark_disrupted(api: &Api<Pod>, pod: &ObjectRef, target: Value) -> Result<bool, Error> {
     let mark = |metadata: Value| Patch::Strategic(json!({"metadata": metadata, "status": {"conditions": [target]}}));
     let mut version = pod.resource_version.clone();
     for _ in 0..DISRUPTION_CONFLICTS {
-        let as_seen = mark(json!({"uid": pod.uid, "resourceVersion": version}));
-        match patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &as_seen).await {
+        let conditional = mark(json!({"uid": pod.uid, "resourceVersion": version}));
+        match patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &conditional).await {
             Err(error) if is_conflict(&error) => {}
-            written => return written.map(|_| true),
+            result => return result.map(|_| true),
         }
         match find(api, &pod.name).await? {
-            Some(found) if found.metadata.uid.as_deref() == Some(pod.uid.as_str()) && !has_ended(&found) => {
+            Some(found) if found.metadata.uid.as_deref() == Some(pod.uid.as_str()) && !has_terminated(&found) => {
                 version = found.metadata.resource_version.unwrap_or_default();
             }
             _ => return Ok(false),
         }
     }
-    // Or whoever changes a Pod all the time would keep it on its node.
-    let anyway = mark(json!({"uid": pod.uid}));
-    patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &anyway).await.map(|_| true)
+    // Drop the version check, so that constant updates cannot block an eviction.
+    let unconditional = mark(json!({"uid": pod.uid}));
+    patch_status::<Pod>(api, &pod.name, FIELD_MANAGER, &unconditional).await.map(|_| true)
 }
 
-/// DELETE of exactly that object, with its own grace period.
-pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<Done, Error>
+/// Deletes the object with its default grace period.
+///
+/// # Errors
+///
+/// Fails if the request fails, unless the object is already deleted.
+pub async fn delete<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, false).await
 }
 
-/// DELETE of exactly that Pod, without a grace period. What becomes of its dependents stays as somebody has chosen it.
-pub async fn delete_at_once(api: &Api<Pod>, pod: &ObjectRef) -> Result<Done, Error> {
+/// Deletes the Pod without a grace period, preserving any earlier propagation policy.
+///
+/// # Errors
+///
+/// Fails if the request fails, unless the Pod is already deleted.
+pub async fn force_delete(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOutcome, Error> {
     delete_if(api, pod, DeleteParams::default().grace_period(0), false).await
 }
 
-/// DELETE of that object if it is still as the decision saw it. For decisions about its owners: one whose reference was dropped in the
-/// meantime (orphaned, or adopted by another owner) must live.
-pub async fn delete_as_seen<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<Done, Error>
+/// Deletes the object only if it is unchanged, so that a concurrently orphaned or adopted object
+/// survives.
+///
+/// # Errors
+///
+/// Fails if the resource version differs or the request fails.
+pub async fn delete_if_unchanged<K>(api: &Api<K>, object: &ObjectRef, propagation: PropagationPolicy) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     delete_if(api, object, DeleteParams { propagation_policy: Some(propagation), ..DeleteParams::default() }, true).await
 }
 
-async fn delete_if<K>(api: &Api<K>, object: &ObjectRef, parameters: DeleteParams, versioned: bool) -> Result<Done, Error>
+async fn delete_if<K>(api: &Api<K>, object: &ObjectRef, parameters: DeleteParams, versioned: bool) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
@@ -133,13 +160,17 @@ where
         Preconditions { uid: Some(object.uid.clone()), resource_version: versioned.then(|| object.resource_version.clone()) };
     let parameters = parameters.preconditions(preconditions);
     match metadata_only::delete(api, &object.name, &parameters).await {
-        Ok(()) => Ok(Done::Now),
-        Err(error) => finish(api, object, error, versioned).await,
+        Ok(()) => Ok(WriteOutcome::Applied),
+        Err(error) => resolve_error(api, object, error, versioned).await,
     }
 }
 
-/// Runs all, a bounded number at a time; the first error is told when all have ended.
-pub async fn each<R, E, F>(requests: Vec<F>) -> Result<(), E>
+/// Runs all requests with bounded concurrency.
+///
+/// # Errors
+///
+/// Returns the first error, after all requests have finished.
+pub async fn run_all<R, E, F>(requests: Vec<F>) -> Result<(), E>
 where
     F: Future<Output = Result<R, E>>,
 {
@@ -147,37 +178,39 @@ where
     outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 
-/// The server's own words; kube's text repeats the whole Status in the notation of a debugger.
-pub fn said(error: &Error) -> String {
+/// Returns the server's message, without the `Status` debug dump that kube appends.
+pub fn error_message(error: &Error) -> String {
     match error {
         Error::Api(status) if !status.message.is_empty() => status.message.clone(),
         other => other.to_string(),
     }
 }
 
-/// No answer has come, or that of somebody who got none: a gateway, or a server from its store.
-pub fn may_have_happened(error: &kube::Error) -> bool {
+/// Returns `true` if the write may have been applied: there was no response, or a gateway or etcd
+/// failed.
+pub fn has_unknown_outcome(error: &kube::Error) -> bool {
     match error {
         kube::Error::Api(status) => matches!(status.code, 502 | 504) || (status.code == 500 && status.message.contains("etcdserver:")),
         _ => true,
     }
 }
 
-/// A creation refused because the namespace is going away is no news (spec/jobs.md 4.8).
-pub fn namespace_terminating(error: &Error) -> bool {
+/// Returns `true` if a create was rejected because its namespace is terminating (spec/jobs.md 4.8).
+pub fn is_namespace_terminating(error: &Error) -> bool {
     let Error::Api(status) = error else { return false };
     status.details.iter().flat_map(|details| &details.causes).any(|cause| cause.reason == "NamespaceTerminating")
 }
 
-/// What a refused write means. `versioned`: a conflict is the caller's, for whom the object is not as the decision saw it any more.
-async fn finish<K>(api: &Api<K>, object: &ObjectRef, error: Error, versioned: bool) -> Result<Done, Error>
+/// Converts a write error to success if the object is deleted. If `versioned` is set, conflicts are
+/// always returned.
+async fn resolve_error<K>(api: &Api<K>, object: &ObjectRef, error: Error, versioned: bool) -> Result<WriteOutcome, Error>
 where
     K: Resource + Codec + Clone + Debug,
 {
     if versioned && is_conflict(&error) {
         return Err(error);
     }
-    metadata_only::unless_gone(api, &object.name, &object.uid, error).await.map(|()| Done::WasGone)
+    metadata_only::ignore_if_deleted(api, &object.name, &object.uid, error).await.map(|()| WriteOutcome::AlreadyDeleted)
 }
 
 #[cfg(test)]
@@ -189,7 +222,7 @@ mod tests {
     use piecework_store::{EmbeddedOptions, EmbeddedStore};
 
     #[tokio::test]
-    async fn a_pod_that_has_ended_meanwhile_is_not_disrupted() {
+    async fn does_not_mark_finished_pod_as_disrupted() {
         let directory = tempfile::tempdir().unwrap();
         let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
         let pki = Pki::open(directory.path()).unwrap();
@@ -200,12 +233,12 @@ mod tests {
         let api: Api<Pod> = Api::default_namespaced(client);
         for (name, phase, expected) in [("runs", "Running", true), ("failed", "Failed", false)] {
             let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-            let seen = api.create(&parameters(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
+            let created = api.create(&post_params(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
             patch_status::<Pod>(&api, name, "agent", &Patch::Merge(json!({"status": {"phase": phase}}))).await.unwrap();
             let target = disruption_target(None, "DeletionByTaintManager", "why", Timestamp::UNIX_EPOCH);
-            let leaves = disrupt(&api, &ObjectRef::of(&seen.metadata), target).await.unwrap();
+            let marked = mark_disrupted(&api, &ObjectRef::from_meta(&created.metadata), target).await.unwrap();
             let stored = api.get(name).await.unwrap();
-            assert_eq!((leaves, condition(&stored, "DisruptionTarget").is_some()), (expected, expected), "{phase}");
+            assert_eq!((marked, condition(&stored, "DisruptionTarget").is_some()), (expected, expected), "{phase}");
         }
     }
 }

@@ -23,7 +23,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 pub use queue::FairQueue;
 pub use semaphore::{Seat, Seats};
 
-/// The name of a flow, or of a part of one, from whatever tells it from others. The same in every run of a program.
-pub fn name(of: impl Hash) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(of)
+/// Hashes a key to a flow identifier. The result is stable across runs of the same binary.
+pub fn flow_id(key: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(key)
 }

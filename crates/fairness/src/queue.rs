@@ -1,82 +1,86 @@
-//! A queue in which flows take turns, and within each flow its parts.
-//!
-//! In: items, each with its flow: the widest name first, and as many names as all others. Out: the next in turn. Never: a flow that gets
-//! more turns because it has more parts; another order within the narrowest flow.
+//! A hierarchical round-robin queue.
 
 use std::collections::{BTreeMap, VecDeque};
 
+/// A queue that serves flows round-robin at each level, and is FIFO within a leaf flow.
+///
+/// A flow's share does not depend on its number of subflows.
 #[derive(Debug)]
 pub struct FairQueue<T> {
-    /// With those of its parts.
+    /// The item count, including all subflows.
     len: usize,
-    /// Only the narrowest flows have any.
+    /// Only leaf flows hold items.
     items: VecDeque<T>,
-    /// None is empty.
-    parts: BTreeMap<u64, FairQueue<T>>,
-    /// Their names, in the order of their turns.
-    turns: VecDeque<u64>,
+    /// The non-empty subflows.
+    children: BTreeMap<u64, FairQueue<T>>,
+    /// Subflow IDs in service order.
+    order: VecDeque<u64>,
 }
 
 impl<T> Default for FairQueue<T> {
     fn default() -> Self {
-        FairQueue { len: 0, items: VecDeque::new(), parts: BTreeMap::new(), turns: VecDeque::new() }
+        FairQueue { len: 0, items: VecDeque::new(), children: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
 impl<T> FairQueue<T> {
+    /// Returns the number of queued items.
     pub fn len(&self) -> usize {
         self.len
     }
 
+    /// Returns `true` if no items are queued.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    pub(crate) fn has_any_of(&self, flow: &[u64]) -> bool {
-        flow.iter().try_fold(self, |whole, name| whole.parts.get(name)).is_some_and(|part| part.len > 0)
+    pub(crate) fn contains_flow(&self, flow: &[u64]) -> bool {
+        flow.iter().try_fold(self, |parent, id| parent.children.get(id)).is_some_and(|child| child.len > 0)
     }
 
+    /// Appends an item to `flow`, given from broadest to narrowest. All flows must have the same
+    /// length.
     pub fn push(&mut self, flow: &[u64], item: T) {
         self.len += 1;
-        let Some((name, rest)) = flow.split_first() else { return self.items.push_back(item) };
-        let part = self.parts.entry(*name).or_default();
-        if part.len == 0 {
-            self.turns.push_back(*name);
+        let Some((id, rest)) = flow.split_first() else { return self.items.push_back(item) };
+        let child = self.children.entry(*id).or_default();
+        if child.len == 0 {
+            self.order.push_back(*id);
         }
-        part.push(rest, item);
+        child.push(rest, item);
     }
 
-    /// The one whose turn it is.
+    /// Removes the next item in round-robin order.
     pub fn pop(&mut self) -> Option<T> {
         self.len = self.len.checked_sub(1)?;
-        let Some(&name) = self.turns.front() else { return self.items.pop_front() };
-        self.turns.rotate_left(1);
-        let item = self.parts.get_mut(&name)?.pop();
-        self.forget_if_empty(name);
+        let Some(&id) = self.order.front() else { return self.items.pop_front() };
+        self.order.rotate_left(1);
+        let item = self.children.get_mut(&id)?.pop();
+        self.remove_if_empty(id);
         item
     }
 
-    /// Looks at the items of this flow alone.
+    /// Filters the items of `flow` only.
     pub(crate) fn retain(&mut self, flow: &[u64], keep: impl FnMut(&T) -> bool) {
-        let Some((&name, rest)) = flow.split_first() else {
+        let Some((&id, rest)) = flow.split_first() else {
             self.items.retain(keep);
             self.len = self.items.len();
             return;
         };
-        let Some(part) = self.parts.get_mut(&name) else { return };
-        self.len -= part.len;
-        part.retain(rest, keep);
-        self.len += part.len;
-        self.forget_if_empty(name);
+        let Some(child) = self.children.get_mut(&id) else { return };
+        self.len -= child.len;
+        child.retain(rest, keep);
+        self.len += child.len;
+        self.remove_if_empty(id);
     }
 
-    fn forget_if_empty(&mut self, name: u64) {
-        // From the end: there is who has just had a turn.
-        if self.parts.get(&name).is_some_and(|part| part.len == 0)
-            && let Some(at) = self.turns.iter().rposition(|other| *other == name)
+    fn remove_if_empty(&mut self, id: u64) {
+        // Search from the back, where the flow that was just served is.
+        if self.children.get(&id).is_some_and(|child| child.len == 0)
+            && let Some(index) = self.order.iter().rposition(|other| *other == id)
         {
-            self.turns.remove(at);
-            self.parts.remove(&name);
+            self.order.remove(index);
+            self.children.remove(&id);
         }
     }
 }
@@ -96,25 +100,25 @@ mod tests {
         queue
     }
 
-    fn in_turn(mut queue: FairQueue<&str>) -> String {
+    fn drain(mut queue: FairQueue<&str>) -> String {
         let len = queue.len();
         let items: Vec<&str> = std::iter::from_fn(|| queue.pop()).collect();
-        assert_eq!((items.len(), queue.len, queue.parts.len(), queue.turns.len()), (len, 0, 0, 0));
+        assert_eq!((items.len(), queue.len, queue.children.len(), queue.order.len()), (len, 0, 0, 0));
         items.join(" ")
     }
 
     #[test]
-    fn flows_take_turns_however_many_parts_they_have() {
-        assert_eq!(in_turn(queue("ax1 ax2 ax3 ay1 az1 bx1 bx2 cx1")), "ax1 bx1 cx1 ay1 bx2 az1 ax2 ax3");
+    fn share_is_independent_of_subflow_count() {
+        assert_eq!(drain(queue("ax1 ax2 ax3 ay1 az1 bx1 bx2 cx1")), "ax1 bx1 cx1 ay1 bx2 az1 ax2 ax3");
     }
 
     #[test]
-    fn who_leaves_has_no_more_turns() {
+    fn retain_removes_empty_flows() {
         let mut queue = queue("ax1 ax2 ay1 bx1 cx1");
-        for gone in ["ax1", "bx1", "dx1"] {
-            queue.retain(&flow(gone), |item| *item != gone);
+        for removed in ["ax1", "bx1", "dx1"] {
+            queue.retain(&flow(removed), |item| *item != removed);
         }
-        assert_eq!(["ax", "az", "bx"].map(|name| queue.has_any_of(&flow(name))), [true, false, false]);
-        assert_eq!(in_turn(queue), "ax2 cx1 ay1");
+        assert_eq!(["ax", "az", "bx"].map(|id| queue.contains_flow(&flow(id))), [true, false, false]);
+        assert_eq!(drain(queue), "ax2 cx1 ay1");
     }
 }

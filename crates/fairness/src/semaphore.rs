@@ -1,6 +1,5 @@
-//! A semaphore whose waiters take turns.
-//!
-//! In: flows that want a seat. Out: seats. Never: more of them at a time than there are; one that is lost to somebody who gave up.
+//! A semaphore with fair queuing. As in Kubernetes API Priority and Fairness, a permit is called a
+//! seat.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -8,7 +7,7 @@ use tokio::sync::oneshot;
 
 use crate::FairQueue;
 
-/// A handle; clones share the seats.
+/// A semaphore that grants seats round-robin by flow. Clones share the seats.
 #[derive(Clone)]
 pub struct Seats(Arc<Mutex<State>>);
 
@@ -17,70 +16,71 @@ struct State {
     waiting: FairQueue<oneshot::Sender<()>>,
 }
 
-/// Given up by dropping it.
+/// A permit that is released on drop.
 pub struct Seat(Seats);
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.0.pass_on();
+        self.0.release();
     }
 }
 
-/// A place in the queue. One that is given up leaves it, or hands on the seat that it was called to.
-struct Waiting<'a> {
+/// A queued request. If cancelled, it leaves the queue or releases the seat it was just granted.
+struct Waiter<'a> {
     seats: &'a Seats,
     flow: &'a [u64],
-    called: oneshot::Receiver<()>,
+    granted: oneshot::Receiver<()>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        if self.called.is_terminated() {
-            // It has its seat.
+        if self.granted.is_terminated() {
+            // The seat was already received.
             return;
         }
-        self.called.close();
-        if self.called.try_recv().is_ok() {
-            self.seats.pass_on();
+        self.granted.close();
+        if self.granted.try_recv().is_ok() {
+            self.seats.release();
         } else {
-            self.seats.lock().waiting.retain(self.flow, |call| !call.is_closed());
+            self.seats.lock().waiting.retain(self.flow, |sender| !sender.is_closed());
         }
     }
 }
 
 impl Seats {
+    /// Creates a semaphore with `count` seats.
     pub fn new(count: usize) -> Self {
         Seats(Arc::new(Mutex::new(State { free: count, waiting: FairQueue::default() })))
     }
 
-    /// At once if one is free, else in turn. `flow`: as many names as every other caller's. Dropping the future loses nothing.
-    pub async fn take(&self, flow: &[u64]) -> Seat {
+    /// Waits for a seat. All callers must use flows of the same length. Cancel-safe.
+    pub async fn acquire(&self, flow: &[u64]) -> Seat {
         let mut waiting = {
             let mut state = self.lock();
             if state.free > 0 {
                 state.free -= 1;
                 return Seat(self.clone());
             }
-            let (call, called) = oneshot::channel();
-            state.waiting.push(flow, call);
-            Waiting { seats: self, flow, called }
+            let (sender, granted) = oneshot::channel();
+            state.waiting.push(flow, sender);
+            Waiter { seats: self, flow, granted }
         };
-        // Whoever calls has counted the seat as taken.
-        (&mut waiting.called).await.expect("a call is only dropped when nobody waits for it");
+        // `release` hands the seat over without changing the free count.
+        (&mut waiting.granted).await.expect("the sender is dropped only after the receiver closes");
         Seat(self.clone())
     }
 
-    /// Whether so many wait or more, and among them one of this very flow.
-    pub fn are_crowded_by(&self, flow: &[u64], many: usize) -> bool {
+    /// Returns `true` if at least `threshold` requests are queued, including one from `flow`.
+    pub fn is_congested_for(&self, flow: &[u64], threshold: usize) -> bool {
         let state = self.lock();
-        state.waiting.len() >= many && state.waiting.has_any_of(flow)
+        state.waiting.len() >= threshold && state.waiting.contains_flow(flow)
     }
 
-    /// Gives a free seat to the next who still wants it.
-    fn pass_on(&self) {
+    /// Hands a seat to the next live waiter, or marks it free.
+    fn release(&self) {
         let mut state = self.lock();
-        while let Some(call) = state.waiting.pop() {
-            if call.send(()).is_ok() {
+        while let Some(sender) = state.waiting.pop() {
+            if sender.send(()).is_ok() {
                 return;
             }
         }
@@ -99,16 +99,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_gives_up_keeps_no_seat() {
+    fn cancelled_waiter_does_not_leak_seat() {
         let seats = Seats::new(1);
-        let taken = seats.take(&[1]).now_or_never().expect("one is free");
-        let (mut given_up, mut called) = (Box::pin(seats.take(&[2])), Box::pin(seats.take(&[3])));
-        assert!((&mut given_up).now_or_never().is_none() && (&mut called).now_or_never().is_none());
-        drop(given_up);
+        let seat = seats.acquire(&[1]).now_or_never().expect("a seat is free");
+        let (mut cancelled, mut granted) = (Box::pin(seats.acquire(&[2])), Box::pin(seats.acquire(&[3])));
+        assert!((&mut cancelled).now_or_never().is_none() && (&mut granted).now_or_never().is_none());
+        drop(cancelled);
         assert_eq!(seats.lock().waiting.len(), 1);
-        drop(taken);
-        // It has its seat and goes before it looks.
-        drop(called);
+        drop(seat);
+        // Cancel a waiter that was granted the seat but has not been polled since.
+        drop(granted);
         assert_eq!(seats.lock().free, 1);
     }
 }

@@ -1,6 +1,6 @@
-//! Files that only their owner reads: keys, certificates, access.
+//! Owner-only storage for keys, certificates and credentials.
 //!
-//! In: paths and texts. Out: files of mode 0600 in directories of mode 0700. Never: half a text under the file's name.
+//! Files have mode 0600 and directories have mode 0700.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -11,7 +11,11 @@ use std::{
 
 use crate::atomic::{Durability, sync_directory, write_atomic};
 
-/// Makes the directory and what is missing above it, or narrows the mode of one that is there. What was made is on the disk.
+/// Durably creates a directory and any missing parents, or restricts the mode of an existing one.
+///
+/// # Errors
+///
+/// Fails if a directory cannot be created or synced, or its mode cannot be set.
 pub fn make_directory(path: &Path) -> io::Result<()> {
     let path = &std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
@@ -20,7 +24,11 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(0o700))
 }
 
-/// The text of a file; None when there is none.
+/// Reads a file, or returns `None` if it does not exist.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or not UTF-8.
 pub fn read(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
@@ -29,7 +37,11 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
     }
 }
 
-/// Replaces the file as a whole: readers see the old text or the new one. Afterwards the new one is on the disk.
+/// Atomically and durably replaces a file.
+///
+/// # Errors
+///
+/// See [`write_atomic`].
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     write_atomic(path, text.as_bytes(), 0o600, Durability::Synced)
 }
@@ -39,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_private_and_replaced_as_a_whole() {
+    fn files_are_private_and_fully_replaced() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("a/b");
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
@@ -48,7 +60,7 @@ mod tests {
         make_directory(&directory).unwrap();
         assert_eq!(mode(&directory), 0o700);
 
-        // Two names that differ in what looks like an extension only.
+        // The names differ only in their extension.
         let (key, certificate) = (directory.join("node.key"), directory.join("node.crt"));
         assert_eq!(read(&key).unwrap(), None);
         for text in ["old and long", "new"] {

@@ -1,8 +1,7 @@
-//! Removes a directory with all that is in it, whatever a container has made of it.
+//! Removes untrusted directory trees.
 //!
-//! In: a path. Out: nothing is there any more, or the first thing that would not go, by name.
-//! Never: follows a link; empties what is mounted somewhere below; takes more stack or open files where a tree is deeper, as
-//! `std::fs::remove_dir_all` does: some thousand levels, made in no time, end the whole process.
+//! Stack use and open files are bounded at any depth. With `std::fs::remove_dir_all`, a container
+//! could crash the process by nesting a few thousand directories.
 
 use std::{
     ffi::{CStr, CString, OsStr},
@@ -22,50 +21,55 @@ use rustix::{
 
 use crate::btrfs;
 
-/// Directories within each other that stay open while they are emptied. From deeper ones the way back is `..`, and they are read again.
+/// The recursion limit. Deeper levels are handled iteratively, by reopening parents through `..`.
 const MAX_DEPTH: usize = 32;
-/// Bytes of entries that are read at a time.
+/// Buffer size for reading directory entries.
 const LISTING_BYTES: usize = 4 << 10;
 
-/// Removes what is at the path; of a link, the link. `NotFound`: nothing is there.
+/// Removes `path` and its contents without following symbolic links or crossing mount points.
+///
+/// # Errors
+///
+/// Returns `NotFound` if `path` does not exist. Otherwise returns the first failure, with the path
+/// of the entry.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
-    let nameless = || io::Error::new(io::ErrorKind::InvalidInput, format!("{} cannot be removed: it has no name", path.display()));
-    let name = CString::new(path.file_name().ok_or_else(nameless)?.as_bytes())?;
-    let above = path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let above = rustix::fs::open(above, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    let top = match open(&above, &name) {
+    let missing_name = || io::Error::new(io::ErrorKind::InvalidInput, format!("cannot remove {}: the path has no file name", path.display()));
+    let name = CString::new(path.file_name().ok_or_else(missing_name)?.as_bytes())?;
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let parent = rustix::fs::open(parent, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+    let top = match open(&parent, &name) {
         Err(Errno::NOTDIR | Errno::LOOP) => {
-            return unlink(&above, &name, AtFlags::empty()).map_err(|error| failure(&above, &name, error));
+            return unlink(&parent, &name, AtFlags::empty()).map_err(|error| path_error(&parent, &name, error));
         }
-        // The usual answer to who only makes sure, and to look up the name would cost more than all else.
+        // This case is common, so skip the costly path lookup for the error message.
         Err(Errno::NOENT) => return Err(Errno::NOENT.into()),
-        opened => opened.map_err(|error| failure(&above, &name, error))?,
+        opened => opened.map_err(|error| path_error(&parent, &name, error))?,
     };
-    let mut removal = Removal { failure: None };
-    removal.empty(&top, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
-    removal.note(unlink(&above, &name, AtFlags::REMOVEDIR), &above, &name);
-    removal.failure.map_or(Ok(()), Err)
+    let mut removal = Removal { first_error: None };
+    removal.clear(&top, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
+    removal.record(unlink(&parent, &name, AtFlags::REMOVEDIR), &parent, &name);
+    removal.first_error.map_or(Ok(()), Err)
 }
 
 struct Removal {
-    /// The first; others mostly follow from it.
-    failure: Option<io::Error>,
+    /// Later errors are usually consequences of the first.
+    first_error: Option<io::Error>,
 }
 
 impl Removal {
-    /// Empties a directory as far as it goes.
-    fn empty(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [MaybeUninit<u8>]) {
+    /// Removes as many entries as possible.
+    fn clear(&mut self, directory: &OwnedFd, depth: usize, listing: &mut [MaybeUninit<u8>]) {
         loop {
             let entries = match read_entries(directory, listing) {
                 Ok(Some(entries)) => entries,
                 Ok(None) => return,
-                Err(error) => return self.note(Err(error), directory, c"."),
+                Err(error) => return self.record(Err(error), directory, c"."),
             };
             for (file_type, name) in &entries {
                 match file_type {
                     // Some filesystems do not report file types.
                     FileType::Directory | FileType::Unknown => self.remove(directory, name, depth + 1, listing),
-                    _ => self.note(unlink(directory, name, AtFlags::empty()), directory, name),
+                    _ => self.record(unlink(directory, name, AtFlags::empty()), directory, name),
                 }
             }
         }
@@ -75,63 +79,67 @@ impl Removal {
         let removed = match open(parent, name) {
             Ok(directory) => {
                 if depth < MAX_DEPTH {
-                    self.empty(&directory, depth, listing);
-                } else if let Err(error) = empty_deep(directory, listing) {
-                    self.failure.get_or_insert(error);
+                    self.clear(&directory, depth, listing);
+                } else if let Err(error) = clear_iteratively(directory, listing) {
+                    self.first_error.get_or_insert(error);
                 }
                 unlink(parent, name, AtFlags::REMOVEDIR)
             }
             Err(Errno::NOTDIR | Errno::LOOP) => unlink(parent, name, AtFlags::empty()),
             Err(error) => Err(error),
         };
-        self.note(removed, parent, name);
+        self.record(removed, parent, name);
     }
 
-    fn note(&mut self, result: Result<(), Errno>, parent: &OwnedFd, name: &CStr) {
+    fn record(&mut self, result: Result<(), Errno>, parent: &OwnedFd, name: &CStr) {
         match result {
-            // Gone is gone, whoever removed it.
+            // Another process already removed it.
             Ok(()) | Err(Errno::NOENT) => {}
             Err(error) => {
-                self.failure.get_or_insert_with(|| failure(parent, name, error));
+                self.first_error.get_or_insert_with(|| path_error(parent, name, error));
             }
         }
     }
 }
 
-/// Empties a directory with two open files, however deep it is, and stops at the first thing that stays. Nothing is moved nearer to the
-/// top: a container can forbid that, by projects of XFS or subvolumes of btrfs.
-fn empty_deep(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<()> {
-    let identity = |directory: &OwnedFd| fstat(directory).map(|found| (found.st_dev, found.st_ino));
-    let changed = || io::Error::other("somebody changes its directories while they are removed");
-    let (mut way, mut emptied, mut is_resumed) = (Vec::new(), None, false);
+/// Empties a directory of any depth with two open files, stopping at the first error.
+///
+/// Flattening the tree by renaming is not an option, because a container can prevent that with XFS
+/// projects or btrfs subvolumes.
+fn clear_iteratively(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<()> {
+    let identity = |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
+    let modified_error = || io::Error::other("the directory tree was modified during removal");
+    let (mut ancestors, mut emptied, mut is_resumed) = (Vec::new(), None, false);
     loop {
-        if let Some((inner, place)) = first_not_empty(&directory, listing)? {
+        if let Some((inner, offset)) = clear_until_nonempty(&directory, listing)? {
             if emptied.take() == Some(identity(&inner)?) {
-                return Err(changed());
+                return Err(modified_error());
             }
-            way.push((identity(&directory)?, place));
+            ancestors.push((identity(&directory)?, offset));
             (directory, is_resumed) = (inner, false);
         } else if take(&mut is_resumed) {
-            // On some filesystems places move when entries go.
+            // Rescan, because offsets shift on some filesystems when entries are removed.
             seek(&directory, SeekFrom::Start(0))?;
         } else {
-            let Some((above, place)) = way.pop() else { return Ok(()) };
+            let Some((parent, offset)) = ancestors.pop() else { return Ok(()) };
             emptied = Some(identity(&directory)?);
             directory = open(&directory, c"..")?;
-            if identity(&directory)? != above {
-                return Err(changed());
+            if identity(&directory)? != parent {
+                return Err(modified_error());
             }
-            // ext4 would go through all the blocks that are empty by now, for each directory in a large one.
-            is_resumed = seek(&directory, SeekFrom::Start(place))? != 0;
+            // Resume at the saved offset, or ext4 would rescan all emptied blocks for each
+            // subdirectory.
+            is_resumed = seek(&directory, SeekFrom::Start(offset))? != 0;
         }
     }
 }
 
-/// Removes the entries of a directory up to the first one that has entries itself. Out: that one, and where to read on.
-fn first_not_empty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<Option<(OwnedFd, u64)>> {
+/// Removes entries up to the first non-empty subdirectory, and returns it with the offset at which
+/// to resume.
+fn clear_until_nonempty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::Result<Option<(OwnedFd, u64)>> {
     loop {
-        let place = tell(directory)?;
-        let Some(entries) = read_entries(directory, listing).map_err(|error| failure(directory, c".", error))? else {
+        let offset = tell(directory)?;
+        let Some(entries) = read_entries(directory, listing).map_err(|error| path_error(directory, c".", error))? else {
             return Ok(None);
         };
         for (_, name) in &entries {
@@ -142,26 +150,26 @@ fn first_not_empty(directory: &OwnedFd, listing: &mut [MaybeUninit<u8>]) -> io::
             match removed {
                 Ok(()) | Err(Errno::NOENT) => {}
                 Err(Errno::NOTEMPTY) => {
-                    return open(directory, name).map(|inner| Some((inner, place))).map_err(|error| failure(directory, name, error));
+                    return open(directory, name).map(|inner| Some((inner, offset))).map_err(|error| path_error(directory, name, error));
                 }
-                Err(error) => return Err(failure(directory, name, error)),
+                Err(error) => return Err(path_error(directory, name, error)),
             }
         }
     }
 }
 
-fn failure(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
+fn path_error(parent: &OwnedFd, name: &CStr, error: Errno) -> io::Error {
     let parent = fs::read_link(format!("/proc/self/fd/{}", parent.as_raw_fd())).unwrap_or_default();
-    let place = parent.join(OsStr::from_bytes(name.to_bytes()));
-    let why = if error == Errno::BUSY { "something is mounted there".to_owned() } else { error.to_string() };
-    io::Error::new(io::Error::from(error).kind(), format!("{}: {why}", place.display()))
+    let path = parent.join(OsStr::from_bytes(name.to_bytes()));
+    let reason = if error == Errno::BUSY { "something is mounted there".to_owned() } else { error.to_string() };
+    io::Error::new(io::Error::from(error).kind(), format!("{}: {reason}", path.display()))
 }
 
-/// Opens a directory right below another one. EBUSY: something is mounted there.
+/// Opens a child directory. Returns `EBUSY` for a mount point.
 fn open(parent: &OwnedFd, name: &CStr) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match openat2(parent, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
-        // Told of a part of the same filesystem, too, which a comparison of devices would miss.
+        // This also detects bind mounts of the same filesystem, unlike comparing device numbers.
         Err(Errno::XDEV) => Err(Errno::BUSY),
         result => result,
     }
@@ -173,7 +181,7 @@ fn unlink(parent: &OwnedFd, name: &CStr, flags: AtFlags) -> Result<(), Errno> {
         // Any user can create a read-only btrfs subvolume. Entries below it that already failed
         // are removed by the next call to `remove_tree`.
         Err(Errno::ROFS) if btrfs::make_writable(parent).is_ok() => unlink(),
-        done => done,
+        result => result,
     }
 }
 
@@ -201,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    /// Directories within each other, a hundred at a time: no path is long enough for all.
+    /// Creates nested directories a hundred levels at a time, to stay below `PATH_MAX`.
     fn nest(tree: &Path, levels: usize) {
         let next = tree.with_extension("next");
         let innermost = next.join("d/".repeat(99));
@@ -215,11 +223,11 @@ mod tests {
     }
 
     #[test]
-    fn a_tree_of_any_depth_takes_little_stack() {
+    fn removes_deep_tree_with_small_stack() {
         let root = tempfile::tempdir().unwrap();
         let tree = root.path().join("tree");
         nest(&tree, 4_000);
-        // More than one listing of them, where the way back is `..`.
+        // Add more than one buffer of entries below the recursion limit.
         for name in 1..=500 {
             fs::create_dir_all(tree.join(format!("{}{name}/inside", "d/".repeat(2 * MAX_DEPTH)))).unwrap();
         }
@@ -227,7 +235,8 @@ mod tests {
             let tree = tree.clone();
             move || remove_tree(&tree)
         };
-        // `std::fs::remove_dir_all` takes 160 bytes of it for each level: after some 1,600 it would be full.
+        // `std::fs::remove_dir_all` uses 160 bytes per level and would overflow this stack at about
+        // 1,600.
         std::thread::Builder::new().stack_size(256 << 10).spawn(remove).unwrap().join().unwrap().unwrap();
         assert!(!tree.exists());
     }
@@ -235,40 +244,40 @@ mod tests {
     #[test]
     fn links_are_removed_and_not_followed() {
         let root = tempfile::tempdir().unwrap();
-        let at = |name: &str| root.path().join(name);
-        fs::create_dir_all(at("outside")).unwrap();
-        fs::write(at("outside/kept"), "x").unwrap();
-        fs::create_dir_all(at("tree/a/b")).unwrap();
-        fs::write(at("tree/a/b/file"), "x").unwrap();
-        symlink(at("outside"), at("tree/a/link")).unwrap();
-        symlink(at("outside"), at("link")).unwrap();
-        remove_tree(&at("link")).unwrap();
-        remove_tree(&at("tree")).unwrap();
-        assert!(fs::symlink_metadata(at("link")).is_err() && !at("tree").exists() && at("outside/kept").exists());
-        for nothing in ["tree", "no/tree"] {
-            assert_eq!(remove_tree(&at(nothing)).unwrap_err().kind(), io::ErrorKind::NotFound);
+        let in_root = |name: &str| root.path().join(name);
+        fs::create_dir_all(in_root("outside")).unwrap();
+        fs::write(in_root("outside/kept"), "x").unwrap();
+        fs::create_dir_all(in_root("tree/a/b")).unwrap();
+        fs::write(in_root("tree/a/b/file"), "x").unwrap();
+        symlink(in_root("outside"), in_root("tree/a/link")).unwrap();
+        symlink(in_root("outside"), in_root("link")).unwrap();
+        remove_tree(&in_root("link")).unwrap();
+        remove_tree(&in_root("tree")).unwrap();
+        assert!(fs::symlink_metadata(in_root("link")).is_err() && !in_root("tree").exists() && in_root("outside/kept").exists());
+        for missing in ["tree", "no/tree"] {
+            assert_eq!(remove_tree(&in_root(missing)).unwrap_err().kind(), io::ErrorKind::NotFound);
         }
     }
 
     #[test]
     #[ignore = "requires root"]
-    fn what_is_mounted_below_keeps_its_content() {
+    fn does_not_cross_mount_points() {
         let root = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(root.path()).unwrap();
-        let at = |name: &str| root.join(name);
+        let in_root = |name: &str| root.join(name);
         for directory in ["outside", "tree/a/mounted", "tree/b/c"] {
-            fs::create_dir_all(at(directory)).unwrap();
+            fs::create_dir_all(in_root(directory)).unwrap();
         }
-        fs::write(at("outside/kept"), "x").unwrap();
-        let place = at("tree/a/mounted");
-        // Of the same filesystem: its device number tells nothing.
-        mount_bind(at("outside"), &place).unwrap();
-        let errors = [remove_tree(&at("tree")), remove_tree(&place)].map(|result| result.map_err(|error| error.to_string()));
-        unmount(&place, UnmountFlags::DETACH).unwrap();
-        let wanted = format!("{}: something is mounted there", place.display());
-        assert_eq!(errors, [Err(wanted.clone()), Err(wanted)]);
-        assert!(at("outside/kept").exists() && !at("tree/b").exists());
-        remove_tree(&at("tree")).unwrap();
-        assert!(!at("tree").exists());
+        fs::write(in_root("outside/kept"), "x").unwrap();
+        let mount_point = in_root("tree/a/mounted");
+        // A bind mount has the same device number as its parent.
+        mount_bind(in_root("outside"), &mount_point).unwrap();
+        let errors = [remove_tree(&in_root("tree")), remove_tree(&mount_point)].map(|result| result.map_err(|error| error.to_string()));
+        unmount(&mount_point, UnmountFlags::DETACH).unwrap();
+        let expected = format!("{}: something is mounted there", mount_point.display());
+        assert_eq!(errors, [Err(expected.clone()), Err(expected)]);
+        assert!(in_root("outside/kept").exists() && !in_root("tree/b").exists());
+        remove_tree(&in_root("tree")).unwrap();
+        assert!(!in_root("tree").exists());
     }
 }

@@ -2,22 +2,28 @@
 
 use crate::host;
 
-/// Why an image could not be had, in words for the user.
+/// A failed image operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The reference (first field) is malformed, for the reason in the second field.
     #[error("invalid image reference {0:?}: {1}")]
     InvalidReference(String, String),
+    /// The image is not in the local store.
     #[error("no image {0} in the local store")]
     NotFound(String),
+    /// The download failed.
     #[error("pull {reference}: {message}")]
     Pull { reference: String, message: String },
-    /// The registry does not know the caller, or does not let it.
+    /// The registry rejected the credentials or denied access.
     #[error("pull {reference}: {message}")]
     Denied { reference: String, message: String },
-    #[error("the image {name} is this machine's own root filesystem, which the server gives to nobody unless it is started with --allow-host-image", name = host::NAME)]
+    /// The host image was requested but is not enabled.
+    #[error("the image {name} exposes the host's root filesystem and is disabled; enable it with --allow-host-image", name = host::NAME)]
     HostImage,
+    /// The image or archive is malformed or unsupported.
     #[error("{0}")]
     Invalid(String),
+    /// An I/O operation failed.
     #[error("{context}: {source}")]
     Io {
         context: String,
@@ -31,10 +37,10 @@ impl Error {
         Self::Io { context: context.into(), source }
     }
 
-    /// The same error once more, for everyone who waited for one pull.
-    pub(crate) fn repeat(&self) -> Self {
+    /// Copies the error for each caller that waited on the same pull.
+    pub(crate) fn duplicate(&self) -> Self {
         match self {
-            Self::InvalidReference(text, why) => Self::InvalidReference(text.clone(), why.clone()),
+            Self::InvalidReference(text, reason) => Self::InvalidReference(text.clone(), reason.clone()),
             Self::NotFound(name) => Self::NotFound(name.clone()),
             Self::Pull { reference, message } => Self::Pull { reference: reference.clone(), message: message.clone() },
             Self::Denied { reference, message } => Self::Denied { reference: reference.clone(), message: message.clone() },

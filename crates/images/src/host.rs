@@ -1,9 +1,9 @@
-//! The image `piecework.dev/host`: this machine's own root filesystem, for people without images. Containers see it copy-on-write.
+//! The `piecework.dev/host` image, which gives containers a copy-on-write view of the host's root
+//! filesystem.
 //!
-//! In: a directory to mount in, directories to hide. Out: an image whose layers show the root filesystem without them. Never: what is
-//! mounted elsewhere (`/proc`, `/sys`, `/dev`, a `/home` of its own), a file of the data directory, a way to change a file of the machine.
-//!
-//! Its layers are `/` and what covers parts of it. The runtime mounts them anew for every container: the machine's files change.
+//! Its layers are `/` and a mask that hides the data directory and host-specific paths. Other
+//! mounts, such as a separate `/home`, are not visible. The runtime mounts the layers afresh for
+//! each container, since host files change.
 
 use std::{
     fs, io,
@@ -17,61 +17,71 @@ use rustix::fs::XattrFlags;
 use crate::oci::reference::Reference;
 use crate::{Error, Image, ImageConfig};
 
-/// The image's name; it has no other tag than `latest`.
+/// The image name. Its only tag is `latest`.
 pub const NAME: &str = "piecework.dev/host";
-/// Its id: there is only one.
+/// The fixed image ID.
 const ID: &str = "sha256:7069656365776f726b2e6465762f686f73740000000000000000000000000000";
-/// Directories whose content means something to this machine only: they are empty in containers.
+/// Host-specific directories that appear empty in containers.
 const HIDDEN: &[&str] = &["/proc", "/sys", "/dev", "/run", "/tmp", "/var/tmp"];
-/// Files that every Pod has its own of; on the machine they may be links to what is hidden.
+/// Files that each Pod overrides. On the host they may be symlinks into hidden directories.
 const EMPTY: &[&str] = &["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Inside the directory: what covers.
-const COVER: &str = "cover";
+/// The subdirectory that holds the mask layer.
+const MASK_DIRECTORY: &str = "cover";
 
-/// Does this reference mean the image?
-pub fn is_named(reference: &str) -> bool {
-    // Most names are others, and are not parsed twice.
+/// Returns whether `reference` names the host image.
+pub fn is_host_image(reference: &str) -> bool {
+    // The prefix check avoids parsing most references.
     reference.starts_with(NAME) && Reference::parse(reference).is_ok_and(|parsed| parsed.to_string() == format!("{NAME}:latest"))
 }
 
-/// The image, with what covers mounted. It stays mounted until `unmount`, also when this process is killed: containers do not need it any
-/// more once they run.
+/// The host image with its mask layer mounted.
+///
+/// The mount persists until [`Self::unmount`], even if this process is killed. Running containers
+/// do not depend on it.
 #[derive(Debug)]
 pub struct HostImage {
     layers: Vec<PathBuf>,
 }
 
 impl HostImage {
-    /// Mounts below `directory`, in place of what an earlier process left there. `hidden`: absolute paths of further directories that
-    /// nobody may see.
+    /// Mounts the mask layer at `directory`, replacing any stale mount. `hidden` lists additional
+    /// absolute directories to hide.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Io`] if the tmpfs cannot be mounted or populated.
     pub fn mount(directory: &Path, hidden: &[&Path]) -> Result<Self, Error> {
-        let step = |source: io::Error| Error::io(format!("prepare the image {NAME} in {}", directory.display()), source);
-        Self::mount_in(directory, hidden).map_err(step)
+        let to_error = |source: io::Error| Error::io(format!("prepare the image {NAME} in {}", directory.display()), source);
+        Self::mount_in(directory, hidden).map_err(to_error)
     }
 
     fn mount_in(directory: &Path, hidden: &[&Path]) -> io::Result<Self> {
         Self::unmount(directory)?;
         fs::create_dir_all(directory)?;
-        // In memory: what covers must not lie on what it covers.
+        // Use a tmpfs, because the mask must not be on the filesystem that it masks.
         mount(Some("host-image"), directory, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("size=4m,mode=0700"))?;
-        let cover = directory.join(COVER);
-        fs::create_dir(&cover)?;
-        copy_attributes(Path::new("/"), &cover)?;
+        let mask = directory.join(MASK_DIRECTORY);
+        fs::create_dir(&mask)?;
+        copy_attributes(Path::new("/"), &mask)?;
         let all: Vec<&Path> = HIDDEN.iter().map(Path::new).chain(hidden.iter().copied()).collect();
-        // What lies below another one is hidden with it.
+        // Hiding a directory also hides its descendants.
         for path in all.iter().filter(|path| !all.iter().any(|other| other != *path && path.starts_with(other))) {
-            hide(&cover, path)?;
+            hide(&mask, path)?;
         }
         for path in EMPTY.iter().map(Path::new) {
             if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
-                fs::write(cover_directory(&cover, parent)?.join(name), b"")?;
+                fs::write(create_mask_directory(&mask, parent)?.join(name), b"")?;
             }
         }
-        Ok(HostImage { layers: vec![PathBuf::from("/"), cover] })
+        Ok(HostImage { layers: vec![PathBuf::from("/"), mask] })
     }
 
-    /// Removes the mount, if there is one. Containers that run keep what they have.
+    /// Removes the mount if it exists. Running containers are unaffected.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `umount2` fails, for example for lack of privileges.
     pub fn unmount(directory: &Path) -> io::Result<()> {
         match umount2(directory, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => Ok(()),
@@ -92,38 +102,38 @@ impl HostImage {
     }
 }
 
-/// An empty directory in place of the machine's; nothing where the machine has nothing.
-fn hide(cover: &Path, path: &Path) -> io::Result<()> {
-    if fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
-        let covering = cover_directory(cover, path)?;
-        rustix::fs::setxattr(&covering, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
+/// Masks `path` with an opaque, empty directory if it is a directory on the host.
+fn hide(mask: &Path, path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir()) {
+        let mask_path = create_mask_directory(mask, path)?;
+        rustix::fs::setxattr(&mask_path, "trusted.overlay.opaque", b"y", XattrFlags::empty())?;
     }
     Ok(())
 }
 
-/// Makes the directory that lies over the machine's, with all above it. They look like the machine's: of merged directories the uppermost
-/// one's attributes count.
-fn cover_directory(cover: &Path, path: &Path) -> io::Result<PathBuf> {
-    let (mut covering, mut machine) = (cover.to_owned(), PathBuf::from("/"));
+/// Creates `path` and its ancestors in the mask layer. Copies the host's attributes, since
+/// overlayfs shows those of the topmost directory.
+fn create_mask_directory(mask: &Path, path: &Path) -> io::Result<PathBuf> {
+    let (mut mask_path, mut host_path) = (mask.to_owned(), PathBuf::from("/"));
     for component in path.components() {
         let Component::Normal(name) = component else { continue };
-        covering.push(name);
-        machine.push(name);
-        match fs::create_dir(&covering) {
+        mask_path.push(name);
+        host_path.push(name);
+        match fs::create_dir(&mask_path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => {
-                made?;
-                copy_attributes(&machine, &covering)?;
+            result => {
+                result?;
+                copy_attributes(&host_path, &mask_path)?;
             }
         }
     }
-    Ok(covering)
+    Ok(mask_path)
 }
 
 fn copy_attributes(from: &Path, to: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(from)?;
-    std::os::unix::fs::chown(to, Some(found.uid()), Some(found.gid()))?;
-    fs::set_permissions(to, fs::Permissions::from_mode(found.mode() & 0o7777))
+    let metadata = fs::symlink_metadata(from)?;
+    std::os::unix::fs::chown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    fs::set_permissions(to, fs::Permissions::from_mode(metadata.mode() & 0o7777))
 }
 
 #[cfg(test)]
@@ -134,29 +144,29 @@ mod tests {
     #[test]
     fn names() {
         for name in ["piecework.dev/host", "piecework.dev/host:latest"] {
-            assert!(is_named(name), "{name}");
+            assert!(is_host_image(name), "{name}");
         }
         let digest = format!("piecework.dev/host@sha256:{}", "0".repeat(64));
         for name in ["piecework.dev/host:1", "piecework.dev/hosts", "piecework.dev/host/x", "host", digest.as_str()] {
-            assert!(!is_named(name), "{name}");
+            assert!(!is_host_image(name), "{name}");
         }
     }
 
     #[test]
     #[ignore = "requires root"]
-    fn the_machine_without_what_is_hidden() {
+    fn shows_host_files_except_hidden_ones() {
         let directory = tempfile::tempdir_in("/var/tmp").unwrap();
         let secret = tempfile::tempdir_in("/var").unwrap();
         fs::write(secret.path().join("key"), "secret").unwrap();
-        let below = secret.path().join("below");
-        fs::create_dir(&below).unwrap();
-        let place = directory.path().join("host-image");
+        let nested = secret.path().join("below");
+        fs::create_dir(&nested).unwrap();
+        let mount_point = directory.path().join("host-image");
         for _ in 0..2 {
-            let host = HostImage::mount(&place, &[&below, secret.path()]).unwrap();
-            let [machine, cover] = &host.layers[..] else { panic!("{host:?}") };
-            let root = place.join("shown");
+            let host = HostImage::mount(&mount_point, &[&nested, secret.path()]).unwrap();
+            let [host_path, mask] = &host.layers[..] else { panic!("{host:?}") };
+            let root = mount_point.join("shown");
             fs::create_dir(&root).unwrap();
-            let options = format!("lowerdir={}:{}", cover.display(), machine.display());
+            let options = format!("lowerdir={}:{}", mask.display(), host_path.display());
             mount(Some("overlay"), &root, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
             assert!(root.join("usr/bin/env").exists() && root.join("etc/passwd").exists());
             for empty in ["proc", "sys", "dev", "run", "tmp", "var/tmp", secret.path().strip_prefix("/").unwrap().to_str().unwrap()] {
@@ -166,8 +176,8 @@ mod tests {
             assert!(fs::metadata(root.join("etc/resolv.conf")).unwrap().is_file());
             assert_eq!(fs::write(root.join("etc/passwd"), "x").unwrap_err().raw_os_error(), Some(nix::libc::EROFS));
         }
-        HostImage::unmount(&place).unwrap();
-        HostImage::unmount(&place).unwrap();
-        assert_eq!(fs::read_dir(&place).unwrap().count(), 0);
+        HostImage::unmount(&mount_point).unwrap();
+        HostImage::unmount(&mount_point).unwrap();
+        assert_eq!(fs::read_dir(&mount_point).unwrap().count(), 0);
     }
 }

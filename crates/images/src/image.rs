@@ -9,9 +9,9 @@ pub struct Image {
     pub id: String,
     /// Normalised references that name it, e.g. `docker.io/library/perl:latest`.
     pub references: Vec<String>,
-    /// What it has in registries that it came from: `docker.io/library/perl@sha256:…`, the digest of its index or manifest.
+    /// Registry digests of its index or manifest, such as `docker.io/library/perl@sha256:…`.
     pub digests: Vec<String>,
-    /// Bytes of its configuration and its layers as they are distributed (compressed, when they came so).
+    /// The size of the configuration and layers as distributed, usually compressed.
     pub size_bytes: u64,
     /// Unpacked layers, lowest first.
     pub layers: Vec<PathBuf>,
@@ -22,13 +22,14 @@ pub struct Image {
 }
 
 impl Image {
-    /// The name that tells this very image from others, as container runtimes report it: with the registry's digest, if it came from one.
+    /// Returns the identifier that runtimes report: the registry digest if there is one, or else
+    /// the ID.
     pub fn exact_name(&self) -> &str {
         self.digests.first().unwrap_or(&self.id)
     }
 }
 
-/// What of the image config a container needs.
+/// The parts of an image configuration needed to run a container.
 #[derive(Debug, Clone, Default)]
 pub struct ImageConfig {
     pub entrypoint: Vec<String>,
@@ -38,6 +39,6 @@ pub struct ImageConfig {
     pub working_dir: String,
     pub user: String,
     pub stop_signal: Option<String>,
-    /// Directories that every container may write to, also with a read-only root (`VOLUME` of a Dockerfile).
+    /// Dockerfile `VOLUME` directories, which stay writable with a read-only root.
     pub volumes: Vec<String>,
 }

@@ -1,6 +1,7 @@
-//! What a node keeps: its authority's certificate, its own certificates with their keys.
+//! Stores a node's CA bundle, certificates and private keys.
 //!
-//! In: a directory. Out: texts, read at start, replaced as a whole. Never: a file that others can read; a certificate without its key.
+//! Files are readable only by their owner and replaced atomically. Each certificate shares a file
+//! with its key.
 
 use std::path::{Path, PathBuf};
 
@@ -8,20 +9,24 @@ use crate::Error;
 use crate::csr::Purpose;
 use crate::identity::Identity;
 
-const AUTHORITY: &str = "ca.crt";
+const CA_FILE: &str = "ca.crt";
 
-/// The node's directory.
+/// The directory that holds the node's certificates.
 #[derive(Debug, Clone)]
-pub struct Files {
+pub struct CertStore {
     directory: PathBuf,
 }
 
-impl Files {
-    /// Makes the directory (0700) when it is missing.
+impl CertStore {
+    /// Opens the directory, creating it with mode 0700 if needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::File`] if it cannot be created.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let failed = |source| Error::File { context: format!("use directory {}", directory.display()), source };
         piecework_fs::private::make_directory(directory).map_err(failed)?;
-        Ok(Files { directory: directory.to_owned() })
+        Ok(CertStore { directory: directory.to_owned() })
     }
 
     fn read(&self, name: &str) -> Result<Option<String>, Error> {
@@ -34,27 +39,45 @@ impl Files {
         piecework_fs::private::write(&path, text).map_err(|source| Error::File { context: format!("write {}", path.display()), source })
     }
 
-    /// The authority's certificate.
-    pub fn authority(&self) -> Result<Option<String>, Error> {
-        self.read(AUTHORITY)
+    /// Reads the CA bundle, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::File`] if reading fails.
+    pub fn read_ca(&self) -> Result<Option<String>, Error> {
+        self.read(CA_FILE)
     }
 
-    pub fn write_authority(&self, pem: &str) -> Result<(), Error> {
-        self.write(AUTHORITY, pem)
+    /// Replaces the CA bundle.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::File`] if writing fails.
+    pub fn write_ca(&self, pem: &str) -> Result<(), Error> {
+        self.write(CA_FILE, pem)
     }
 
-    /// A certificate with its key; one that cannot be understood is as good as none.
-    pub fn certificate(&self, purpose: Purpose) -> Result<Option<Identity>, Error> {
+    /// Reads a certificate and its key. An invalid file is ignored with a warning.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::File`] if reading fails.
+    pub fn read_certificate(&self, purpose: Purpose) -> Result<Option<Identity>, Error> {
         let name = format!("{}.pem", purpose.name());
         Ok(self.read(&name)?.and_then(|text| match Identity::parse(&text) {
             Ok(identity) => Some(identity),
-            Err(why) => {
-                tracing::warn!("{} is not used: {why}", self.directory.join(&name).display());
+            Err(reason) => {
+                tracing::warn!("ignoring invalid certificate file {}: {reason}", self.directory.join(&name).display());
                 None
             }
         }))
     }
 
+    /// Replaces a certificate and its key.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::File`] if writing fails.
     pub fn write_certificate(&self, purpose: Purpose, identity: &Identity) -> Result<(), Error> {
         self.write(&format!("{}.pem", purpose.name()), &identity.pem)
     }

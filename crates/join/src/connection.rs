@@ -1,7 +1,5 @@
-//! Connections to the API server.
-//!
-//! In: a URL, what to trust, what to show. Out: clients of the Kubernetes API that notice when the network is gone. Never: a connection
-//! without TLS; a token shown before the server's certificate was verified.
+//! HTTPS clients for the API server, with keepalives and timeouts that detect network failures.
+//! Tokens are only sent after the server's certificate is verified.
 
 use std::{
     io,
@@ -37,18 +35,22 @@ pub struct Server {
 }
 
 impl Server {
+    /// Parses an `https://HOST[:PORT]` URL.
+    ///
     /// # Errors
-    /// How it is to be written.
+    ///
+    /// Returns [`Error::InvalidServerUrl`] if it has another scheme, a path, a query or user info.
     pub fn parse(url: &str) -> Result<Self, Error> {
-        let wrong = || Error::InvalidServerUrl(url.to_owned());
-        let uri: Uri = url.parse().map_err(|_| wrong())?;
+        let invalid = || Error::InvalidServerUrl(url.to_owned());
+        let uri: Uri = url.parse().map_err(|_| invalid())?;
         if uri.scheme_str() != Some("https") || !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(wrong)?;
+        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(invalid)?;
         Ok(Server { authority: authority.clone() })
     }
 
+    /// Returns the server's base URL.
     pub fn url(&self) -> String {
         format!("https://{}", self.authority)
     }
@@ -58,10 +60,11 @@ impl Server {
         self.authority.port_u16().unwrap_or(HTTPS)
     }
 
-    /// Where it is, by name server if need be.
+    /// Resolves the server to a socket address.
     ///
     /// # Errors
-    /// When the name has no address.
+    ///
+    /// Returns [`Error::Unreachable`] if the DNS lookup fails.
     pub async fn resolve(&self) -> Result<SocketAddr, Error> {
         let host = self.authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let mut found = tokio::net::lookup_host((host, self.port()))
@@ -75,29 +78,37 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Trusts one authority only.
-fn trusting(ca_pem: &str) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
-    let given = |error: String| Error::Given(format!("the certificate of the authority: {error}"));
+/// Starts a TLS configuration that trusts only `ca_pem`.
+fn tls_builder(ca_pem: &str) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
+    let invalid = |error: String| Error::Config(format!("invalid CA certificate: {error}"));
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-        roots.add(certificate.map_err(|error| given(error.to_string()))?).map_err(|error| given(error.to_string()))?;
+        roots.add(certificate.map_err(|error| invalid(error.to_string()))?).map_err(|error| invalid(error.to_string()))?;
     }
     let builder =
-        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(|error| given(error.to_string()))?;
+        ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(|error| invalid(error.to_string()))?;
     Ok(builder.with_root_certificates(roots))
 }
 
-/// A client that shows a bootstrap token.
+/// Creates a client that authenticates with a bootstrap token.
+///
+/// # Errors
+///
+/// Returns [`Error::Config`] if the CA or token is invalid.
 pub fn with_token(server: &Server, ca_pem: &str, token: &Token) -> Result<Client, Error> {
     let mut header = HeaderValue::from_str(&format!("Bearer {}.{}", token.id, token.secret))
-        .map_err(|error| Error::Given(format!("the token: {error}")))?;
+        .map_err(|error| Error::Config(format!("invalid bootstrap token: {error}")))?;
     header.set_sensitive(true);
-    Ok(client(server, trusting(ca_pem)?.with_no_client_auth(), Some(header)))
+    Ok(client(server, tls_builder(ca_pem)?.with_no_client_auth(), Some(header)))
 }
 
-/// A client that shows the certificate that `current` has when it connects.
+/// Creates a client that presents the latest certificate from `current` on each new connection.
+///
+/// # Errors
+///
+/// Returns [`Error::Config`] if the CA is invalid.
 pub fn with_certificate(server: &Server, ca_pem: &str, current: Arc<dyn ResolvesClientCert>) -> Result<Client, Error> {
-    Ok(client(server, trusting(ca_pem)?.with_client_cert_resolver(current), None))
+    Ok(client(server, tls_builder(ca_pem)?.with_client_cert_resolver(current), None))
 }
 
 pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<HeaderValue>) -> Client {
@@ -108,10 +119,10 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
     connector.set_keepalive(Some(limits::KEEPALIVE_IDLE));
     connector.set_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL));
     connector.set_keepalive_retries(Some(limits::KEEPALIVE_RETRIES));
-    connector.set_tcp_user_timeout(Some(limits::UNACKNOWLEDGED));
+    connector.set_tcp_user_timeout(Some(limits::TCP_USER_TIMEOUT));
     let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(connector);
     let mut builder = HttpClient::builder(TokioExecutor::new());
-    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE);
+    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE_TIMEOUT);
     let new_pool = Arc::new(move || builder.build::<_, Body>(https.clone()));
     let pool = Arc::new(Mutex::new(new_pool()));
     let authority = server.authority.clone();
@@ -129,20 +140,21 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
             let http: HttpClient<_, Body> = pool.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let goes_on = is_watch(&request);
-            let answer = async {
-                let (head, mut body) = in_time(http.request(request)).await??.into_parts();
-                if goes_on {
+            let is_streaming = is_watch(&request);
+            let response = async {
+                let (head, mut body) = with_timeout(http.request(request)).await??.into_parts();
+                if is_streaming {
                     return Ok(Response::from_parts(head, Either::Left(body)));
                 }
-                let mut whole = Vec::new();
-                while let Some(frame) = in_time(body.frame()).await? {
-                    whole.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
+                let mut bytes = Vec::new();
+                while let Some(frame) = with_timeout(body.frame()).await? {
+                    bytes.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
                 }
-                Ok::<_, BoxError>(Response::from_parts(head, Either::Right(Full::from(whole))))
+                Ok::<_, BoxError>(Response::from_parts(head, Either::Right(Full::from(bytes))))
             };
-            answer.await.inspect_err(|error| {
-                // A balancer keeps connections to a server that has died: those that wait in the pool would each take as long.
+            response.await.inspect_err(|error| {
+                // Drop the pool. A load balancer may keep connections to a dead server open, and
+                // each would time out in turn.
                 if error.is::<io::Error>() {
                     *pool.lock().unwrap_or_else(PoisonError::into_inner) = new_pool();
                 }
@@ -152,21 +164,21 @@ pub(crate) fn client(server: &Server, tls: ClientConfig, authorization: Option<H
     Client::new(service, "default")
 }
 
-/// For the head of an answer, and for each further piece.
-async fn in_time<T>(piece: impl Future<Output = T>) -> io::Result<T> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer after {} s", limits::ANSWER_TIMEOUT.as_secs()));
-    tokio::time::timeout(limits::ANSWER_TIMEOUT, piece).await.map_err(late)
+/// Applies the response timeout to the headers or to one body frame.
+async fn with_timeout<T>(future: impl Future<Output = T>) -> io::Result<T> {
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no response after {} s", limits::RESPONSE_TIMEOUT.as_secs()));
+    tokio::time::timeout(limits::RESPONSE_TIMEOUT, future).await.map_err(timed_out)
 }
 
-/// What a failed request means for the machine that made it.
-pub(crate) fn error(doing: &str, error: kube::Error) -> Error {
+/// Classifies a failed request as permanent or retryable.
+pub(crate) fn classify_error(operation: &str, error: kube::Error) -> Error {
     match error {
         kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
             let hint = if status.code == 401 { ": the token is unknown, not for authentication, or has expired" } else { "" };
-            Error::Refused(format!("{doing}: the server answered {} {}{hint}", status.code, status.message))
+            Error::Rejected(format!("{operation}: the server responded with {} {}{hint}", status.code, status.message))
         }
         kube::Error::Api(status) if (400..500).contains(&status.code) && !matches!(status.code, 408 | 409 | 429) => {
-            Error::Refused(format!("{doing}: the server answered {} {}", status.code, status.message))
+            Error::Rejected(format!("{operation}: the server responded with {} {}", status.code, status.message))
         }
         error => {
             let cause = format_error_chain(&error);
@@ -176,7 +188,7 @@ pub(crate) fn error(doing: &str, error: kube::Error) -> Error {
             } else {
                 ""
             };
-            Error::Unreachable(format!("{doing}: {cause}{hint}"))
+            Error::Unreachable(format!("{operation}: {cause}{hint}"))
         }
     }
 }
@@ -186,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_servers() {
+    fn parses_server_urls() {
         for (url, port) in [("https://10.0.0.1:6443", 6443), ("https://example.com/", 443), ("https://[fd00::1]:7", 7)] {
             assert_eq!(Server::parse(url).unwrap().port(), port, "{url}");
         }

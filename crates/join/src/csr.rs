@@ -1,6 +1,5 @@
-//! Asking for a certificate: a new key, a CertificateSigningRequest, the wait for what becomes of it.
-//!
-//! In: a client, what the certificate is for. Out: a certificate with its key. Never: the same key twice; a wait without a watch.
+//! Requests node certificates by creating and watching a CertificateSigningRequest. Each request
+//! uses a new key.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -20,17 +19,17 @@ use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P2
 
 use crate::{Error, connection, identity::Identity, limits};
 
-/// What a certificate of a node is for.
+/// The role of a node certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// To be a client of the API server.
+    /// Authenticates the node to the API server.
     Client,
-    /// To serve it.
+    /// Secures the node agent's own server.
     Serving,
 }
 
 impl Purpose {
-    /// Of its file, and in logs.
+    /// Returns the name used in file names and logs.
     pub fn name(self) -> &'static str {
         match self {
             Purpose::Client => "client",
@@ -39,36 +38,36 @@ impl Purpose {
     }
 }
 
-/// A certificate that is wanted.
-pub(crate) struct Wanted<'a> {
+/// The parameters of a certificate to request.
+pub(crate) struct CertificateSpec<'a> {
     pub(crate) purpose: Purpose,
     pub(crate) node_name: &'a str,
     pub(crate) address: IpAddr,
 }
 
-/// The user that a node is.
+/// Returns the node's user name.
 pub(crate) fn user(node_name: &str) -> String {
     format!("{NODE_USER_PREFIX}{node_name}")
 }
 
-/// Asks, and waits until the request is decided, however long that takes: a person may have to approve it.
-pub(crate) async fn obtain(client: &Client, wanted: &Wanted<'_>) -> Result<Identity, Error> {
-    let doing = format!("request a {} certificate", wanted.purpose.name());
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| Error::Given(format!("private key: {error}")))?;
+/// Requests a certificate and waits without a deadline, since approval may be manual.
+pub(crate) async fn obtain(client: &Client, spec: &CertificateSpec<'_>) -> Result<Identity, Error> {
+    let operation = format!("request a {} certificate", spec.purpose.name());
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|error| Error::Config(format!("private key: {error}")))?;
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
-    let request = request(wanted, &key)?;
-    let created = api.create(&PostParams::default(), &request).await.map_err(|error| connection::error(&doing, error))?;
+    let request = build_request(spec, &key)?;
+    let created = api.create(&PostParams::default(), &request).await.map_err(|error| connection::classify_error(&operation, error))?;
     let name = created.metadata.name.clone().unwrap_or_default();
     let mut current = created;
-    let mut told = false;
+    let mut logged = false;
     loop {
-        if let Some(certificate) = decided(&current, wanted)? {
+        if let Some(certificate) = issued_certificate(&current, spec)? {
             let text = format!("{certificate}\n{}", key.serialize_pem());
-            return Identity::parse(&text).map_err(Error::Refused);
+            return Identity::parse(&text).map_err(Error::Rejected);
         }
-        if !told {
+        if !logged {
             tracing::info!("waiting for the approval of certificate request {name}");
-            told = true;
+            logged = true;
         }
         let version = current.metadata.resource_version.clone().unwrap_or_default();
         let parameters = WatchParams::default().fields(&format!("metadata.name={name}")).timeout(limits::REQUEST_WATCH_SECONDS);
@@ -82,32 +81,32 @@ pub(crate) async fn obtain(client: &Client, wanted: &Wanted<'_>) -> Result<Ident
                     WatchEvent::Error(_) => break,
                 }
             }
-            // The watch ended without news, or is too old: look again.
+            // The watch timed out or expired, so fetch the current state.
             api.get_opt(&name).await
         };
-        // A server that has died behind a balancer does not end the watch.
-        let longest = Duration::from_secs(limits::REQUEST_WATCH_SECONDS.into()) + limits::ANSWER_TIMEOUT;
-        let Ok(next) = tokio::time::timeout(longest, next).await else { continue };
+        // A dead server behind a load balancer never closes the watch.
+        let timeout = Duration::from_secs(limits::REQUEST_WATCH_SECONDS.into()) + limits::RESPONSE_TIMEOUT;
+        let Ok(next) = tokio::time::timeout(timeout, next).await else { continue };
         current = match next {
             Ok(Some(request)) => request,
             Ok(None) => return Err(Error::Unreachable(format!("certificate request {name} was deleted before it was signed"))),
-            Err(error) => return Err(connection::error(&doing, error)),
+            Err(error) => return Err(connection::classify_error(&operation, error)),
         };
     }
 }
 
-fn request(wanted: &Wanted<'_>, key: &KeyPair) -> Result<CertificateSigningRequest, Error> {
-    let given = |error: rcgen::Error| Error::Given(format!("certificate request: {error}"));
-    let names = match wanted.purpose {
+fn build_request(spec: &CertificateSpec<'_>, key: &KeyPair) -> Result<CertificateSigningRequest, Error> {
+    let invalid = |error: rcgen::Error| Error::Config(format!("certificate request: {error}"));
+    let names = match spec.purpose {
         Purpose::Client => Vec::new(),
-        Purpose::Serving => vec![wanted.node_name.to_owned(), wanted.address.to_string()],
+        Purpose::Serving => vec![spec.node_name.to_owned(), spec.address.to_string()],
     };
-    let mut params = CertificateParams::new(names).map_err(given)?;
+    let mut params = CertificateParams::new(names).map_err(invalid)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, NODES);
-    params.distinguished_name.push(DnType::CommonName, user(wanted.node_name));
-    let pem = params.serialize_request(key).and_then(|request| request.pem()).map_err(given)?;
-    let (signer, usage, base) = match wanted.purpose {
+    params.distinguished_name.push(DnType::CommonName, user(spec.node_name));
+    let pem = params.serialize_request(key).and_then(|request| request.pem()).map_err(invalid)?;
+    let (signer, usage, base) = match spec.purpose {
         Purpose::Client => (NODE_CLIENT, "client auth", "node-csr-"),
         Purpose::Serving => (NODE_SERVING, "server auth", "csr-"),
     };
@@ -123,14 +122,14 @@ fn request(wanted: &Wanted<'_>, key: &KeyPair) -> Result<CertificateSigningReque
     })
 }
 
-/// The certificate, once it is there.
-fn decided(request: &CertificateSigningRequest, wanted: &Wanted<'_>) -> Result<Option<String>, Error> {
+/// Returns the certificate if it was issued, or an error if the request was denied or failed.
+fn issued_certificate(request: &CertificateSigningRequest, spec: &CertificateSpec<'_>) -> Result<Option<String>, Error> {
     let Some(status) = &request.status else { return Ok(None) };
     let name = request.metadata.name.as_deref().unwrap_or_default();
     for kind in ["Denied", "Failed"] {
         if let Some(condition) = status.conditions.iter().flatten().find(|condition| condition.type_ == kind) {
-            let why = condition.message.as_deref().unwrap_or("no reason was given");
-            return Err(Error::Refused(format!("{} certificate request {name}: {kind}: {why}", wanted.purpose.name())));
+            let reason = condition.message.as_deref().unwrap_or("no reason was given");
+            return Err(Error::Rejected(format!("{} certificate request {name}: {kind}: {reason}", spec.purpose.name())));
         }
     }
     let bytes = status.certificate.as_ref().map(|certificate| certificate.0.as_slice()).unwrap_or_default();

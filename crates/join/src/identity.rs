@@ -1,6 +1,5 @@
-//! Certificates with their keys, and the one in use at the moment.
-//!
-//! In: PEM texts. Out: what TLS needs, for new connections from then on. Never: a key in a log.
+//! Certificates with their private keys, and a TLS resolver that supports rotation. Keys are
+//! omitted from `Debug` output.
 
 use std::{fmt, net::IpAddr, sync::Arc};
 
@@ -22,7 +21,7 @@ use x509_parser::{
 /// A certificate and its key.
 #[derive(Clone)]
 pub struct Identity {
-    /// Both, as they are written to disk.
+    /// The certificate chain and key, as stored on disk.
     pub pem: String,
     key: Arc<CertifiedKey>,
     user: String,
@@ -38,14 +37,15 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// `text`: the certificate, what signed it if need be, the key.
+    /// Parses a PEM certificate chain and private key.
     ///
     /// # Errors
-    /// What is missing or cannot be understood.
+    ///
+    /// Fails if either is missing or malformed, or if they do not match.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let chain: Vec<CertificateDer<'static>> =
             CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<_, _>>().map_err(|error| format!("certificate: {error}"))?;
-        let first = chain.first().ok_or("there is no certificate")?.clone();
+        let first = chain.first().ok_or("no certificate found")?.clone();
         let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| format!("private key: {error}"))?;
         let key = any_supported_type(&key).map_err(|error| format!("private key: {error}"))?;
         let (_, parsed) = X509Certificate::from_der(&first).map_err(|error| format!("certificate: {error}"))?;
@@ -54,8 +54,8 @@ impl Identity {
         let names = alternative.iter().flat_map(|names| &names.value.general_names);
         let addresses = names.filter_map(|name| match name {
             GeneralName::IPAddress(bytes) => {
-                let four = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                four.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()
+                let ipv4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok()
             }
             _ => None,
         });
@@ -71,44 +71,46 @@ impl Identity {
         })
     }
 
-    /// The certificate's user.
+    /// Returns whether the certificate's common name is `user`.
     pub fn is_for(&self, user: &str) -> bool {
         self.user == user
     }
 
-    /// Whether clients that connect to `address` take it.
-    pub fn names(&self, address: IpAddr) -> bool {
+    /// Returns whether `address` is a subject alternative name.
+    pub fn has_address(&self, address: IpAddr) -> bool {
         self.addresses.contains(&address)
     }
 
-    pub fn expired(&self, now: Timestamp) -> bool {
+    /// Returns whether `notAfter` has been reached.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
         self.not_after <= now
     }
 
-    /// Not yet if it was issued by a clock that was ahead.
+    /// Returns whether `notBefore` has been reached. It may not be if the issuer's clock was ahead.
     pub fn has_begun(&self, now: Timestamp) -> bool {
         self.not_before <= now
     }
 
-    /// When it is to be renewed, `percent` of the way through its time.
+    /// Returns the time `percent` of the way through the validity period.
     pub fn renew_at(&self, percent: i64) -> Timestamp {
         let (from, to) = (self.not_before.as_second(), self.not_after.as_second());
         Timestamp::from_second(from + (to - from) / 100 * percent).unwrap_or(self.not_after)
     }
 }
 
-/// The identity in use, if there is one yet. For either end of TLS.
+/// Holds the current identity and supplies it to TLS clients and servers.
 #[derive(Debug)]
-pub struct Current {
-    what: &'static str,
+pub struct IdentityResolver {
+    label: &'static str,
     identity: watch::Sender<Option<Identity>>,
     /// Presented to TLS clients while `identity` is empty.
     fallback: Option<Identity>,
 }
 
-impl Current {
-    pub fn new(what: &'static str) -> Self {
-        Current { what, identity: watch::Sender::default(), fallback: None }
+impl IdentityResolver {
+    /// Creates an empty resolver. `label` identifies it in logs.
+    pub fn new(label: &'static str) -> Self {
+        IdentityResolver { label, identity: watch::Sender::default(), fallback: None }
     }
 
     /// Serves a self-signed certificate for `names` until one is issued.
@@ -119,32 +121,33 @@ impl Current {
         let generated =
             rcgen::generate_simple_self_signed(names).map_err(|error| format!("generate a self-signed certificate: {error}"))?;
         let fallback = Identity::parse(&(generated.cert.pem() + &generated.signing_key.serialize_pem()))?;
-        Ok(Current { fallback: Some(fallback), ..self })
+        Ok(IdentityResolver { fallback: Some(fallback), ..self })
     }
 
+    /// Returns the current identity, if one has been issued.
     pub fn get(&self) -> Option<Identity> {
         self.identity.borrow().clone()
     }
 
-    /// For connections made from now on.
+    /// Sets the identity for new connections.
     pub fn set(&self, identity: Identity) {
-        tracing::info!("{} {identity:?}", self.what);
+        tracing::info!("{} {identity:?}", self.label);
         self.identity.send_replace(Some(identity));
     }
 
-    /// Tells of each identity that takes the place of another.
+    /// Subscribes to identity changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<Identity>> {
         self.identity.subscribe()
     }
 
-    /// Comes back when there is one.
-    pub async fn issued(&self) -> Identity {
-        let mut watched = self.subscribe();
+    /// Waits until an identity is available.
+    pub async fn wait_until_issued(&self) -> Identity {
+        let mut receiver = self.subscribe();
         loop {
-            if let Some(identity) = watched.borrow_and_update().clone() {
+            if let Some(identity) = receiver.borrow_and_update().clone() {
                 return identity;
             }
-            if watched.changed().await.is_err() {
+            if receiver.changed().await.is_err() {
                 // The sender is `self`, so this is never reached.
                 return std::future::pending().await;
             }
@@ -152,7 +155,7 @@ impl Current {
     }
 }
 
-impl ResolvesClientCert for Current {
+impl ResolvesClientCert for IdentityResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.get().map(|identity| identity.key)
     }
@@ -162,7 +165,7 @@ impl ResolvesClientCert for Current {
     }
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for IdentityResolver {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.get().or_else(|| self.fallback.clone()).map(|identity| identity.key)
     }

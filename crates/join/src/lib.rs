@@ -1,8 +1,8 @@
 //! TLS bootstrapping for nodes, compatible with kubeadm.
 //!
-//! [`enter`] verifies the API server and exchanges a bootstrap token for a client certificate.
-//! [`Membership::keep`] obtains the serving certificate and renews both. The token is sent only to
-//! a verified server, and private keys stay in the node's directory.
+//! [`join`] verifies the API server and exchanges a bootstrap token for a client certificate.
+//! [`Membership::renew_certificates`] obtains the serving certificate and renews both. The token is
+//! sent only to a verified server, and private keys stay in the node's directory.
 //!
 //! # Modules
 //!
@@ -27,8 +27,8 @@
 //!     node_name: "worker-1".into(),
 //!     address: std::net::Ipv4Addr::new(10, 0, 0, 2).into(),
 //! };
-//! let membership = piecework_join::enter(options, std::sync::Arc::new(SystemClock)).await?;
-//! match membership.keep().await {}
+//! let membership = piecework_join::join(options, std::sync::Arc::new(SystemClock)).await?;
+//! match membership.renew_certificates().await {}
 //! # }
 //! ```
 
@@ -51,81 +51,83 @@ use piecework_client::{
     clock::Clock,
 };
 
-use cert_store::Files;
+use cert_store::CertStore;
 use connection::Server;
 use csr::Purpose;
-use identity::Current;
+use identity::IdentityResolver;
 pub use trust::Trust;
 
-/// Why a machine did not become a node.
+/// An error while joining a cluster or renewing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The command line or a file has to be corrected.
+    /// An option or file is invalid.
     #[error("{0}")]
-    Given(String),
+    Config(String),
     /// The server URL is not of the form `https://HOST[:PORT]`.
     #[error("{0:?} is not an address like https://10.0.0.1:6443")]
     InvalidServerUrl(String),
     /// A certificate is not valid X.509.
     #[error("invalid certificate: {0}")]
     InvalidCertificate(x509_parser::nom::Err<x509_parser::error::X509Error>),
-    /// The server is not the one that was meant.
+    /// The server's identity could not be verified.
     #[error("{0}")]
     Untrusted(String),
-    /// The server said no.
+    /// The server rejected the request.
     #[error("{0}")]
-    Refused(String),
-    /// It may work later.
+    Rejected(String),
+    /// A transient failure that is worth retrying.
     #[error("{0}")]
     Unreachable(String),
     #[error("{context}: {source}")]
     File { context: String, source: std::io::Error },
 }
 
-/// What a machine knows before it joins.
+/// Options for joining a cluster.
 pub struct Options {
     /// `https://host:port`
     pub server: Server,
-    /// None: certificates of an earlier life must be there.
+    /// The bootstrap token. Required unless a valid client certificate is stored.
     pub token: Option<Token>,
-    /// What is known of the server's authority besides.
+    /// Constraints on the server's CA.
     pub trust: Trust,
-    /// Where authority, certificates and keys are kept (mode 0700).
+    /// The directory for the CA, certificates and keys (mode 0700).
     pub directory: PathBuf,
     pub node_name: String,
-    /// Under which the API server reaches this machine.
+    /// The address at which the API server reaches this node.
     pub address: IpAddr,
 }
 
-/// A machine that is a node.
+/// The credentials of a node that has joined a cluster.
 pub struct Membership {
-    /// With the rights of the node; its certificate changes under it.
+    /// A client authenticated as the node. It picks up renewed certificates automatically.
     pub client: Client,
     /// PEM bundle of the trusted CAs, after pinning.
     pub ca_pem: String,
     /// For the agent's server; self-signed until the first is issued.
-    pub serving: Arc<Current>,
-    files: Files,
-    own: Arc<Current>,
+    pub serving: Arc<IdentityResolver>,
+    cert_store: CertStore,
+    client_identity: Arc<IdentityResolver>,
     server: Server,
-    /// For when the certificate is no good any more.
+    /// The fallback for when the client certificate is no longer valid.
     token: Option<Token>,
     node_name: String,
     address: IpAddr,
     clock: Arc<dyn Clock>,
 }
 
-/// Comes back with a client whose certificate is the node's. A server that does not answer is asked again, until it does.
+/// Loads or requests the node's client certificate, retrying while the server is unreachable.
 ///
 /// # Errors
-/// What will not change by itself.
-pub async fn enter(options: Options, clock: Arc<dyn Clock>) -> Result<Membership, Error> {
-    let files = Files::open(&options.directory)?;
+///
+/// Fails if the options are invalid, the server is untrusted or rejects the request, or the
+/// certificate directory is inaccessible.
+pub async fn join(options: Options, clock: Arc<dyn Clock>) -> Result<Membership, Error> {
+    let cert_store = CertStore::open(&options.directory)?;
     let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
     loop {
-        match try_once(&options, &files, &clock).await {
-            Err(Error::Unreachable(why)) => {
-                tracing::warn!("{}: {why}; trying again", options.server.url());
+        match try_join(&options, &cert_store, &clock).await {
+            Err(Error::Unreachable(reason)) => {
+                tracing::warn!("failed to join {}: {reason}; retrying", options.server.url());
                 tokio::time::sleep(backoff.fail()).await;
             }
             result => return result,
@@ -133,50 +135,50 @@ pub async fn enter(options: Options, clock: Arc<dyn Clock>) -> Result<Membership
     }
 }
 
-async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> Result<Membership, Error> {
-    let stored = files.authority()?;
+async fn try_join(options: &Options, cert_store: &CertStore, clock: &Arc<dyn Clock>) -> Result<Membership, Error> {
+    let stored = cert_store.read_ca()?;
     let ca_pem = match &stored {
         Some(stored) => options.trust.revalidate(stored)?,
-        None => trust::find(&options.server, &options.trust, options.token.as_ref()).await?,
+        None => trust::discover_ca(&options.server, &options.trust, options.token.as_ref()).await?,
     };
     // Stored only with a node certificate, so that a failed join can be retried with another pin.
-    let store_ca = || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { files.write_authority(&ca_pem) };
-    let own = Arc::new(Current::new(Purpose::Client.name()));
-    let known = files.certificate(Purpose::Client)?;
-    let usable = known.filter(|known| known.is_for(&csr::user(&options.node_name)) && !known.expired(clock.now()));
+    let store_ca = || if stored.as_ref() == Some(&ca_pem) { Ok(()) } else { cert_store.write_ca(&ca_pem) };
+    let client_identity = Arc::new(IdentityResolver::new(Purpose::Client.name()));
+    let existing = cert_store.read_certificate(Purpose::Client)?;
+    let usable = existing.filter(|existing| existing.is_for(&csr::user(&options.node_name)) && !existing.is_expired(clock.now()));
     match usable {
-        Some(known) => {
+        Some(existing) => {
             store_ca()?;
-            own.set(known);
+            client_identity.set(existing);
         }
         None => {
             let token = options.token.as_ref().ok_or_else(|| {
-                Error::Given("this machine has no certificate that is still good: a bootstrap token is needed (--token-file)".into())
+                Error::Config("this node has no valid client certificate: a bootstrap token is needed (--token-file)".into())
             })?;
             let client = connection::with_token(&options.server, &ca_pem, token)?;
-            let wanted = csr::Wanted { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
-            let issued = csr::obtain(&client, &wanted).await?;
+            let spec = csr::CertificateSpec { purpose: Purpose::Client, node_name: &options.node_name, address: options.address };
+            let issued = csr::obtain(&client, &spec).await?;
             store_ca()?;
-            files.write_certificate(Purpose::Client, &issued)?;
-            own.set(issued);
+            cert_store.write_certificate(Purpose::Client, &issued)?;
+            client_identity.set(issued);
         }
     }
-    let client = connection::with_certificate(&options.server, &ca_pem, own.clone())?;
+    let client = connection::with_certificate(&options.server, &ca_pem, client_identity.clone())?;
     let names = vec![options.node_name.clone(), options.address.to_string()];
-    let serving = Arc::new(Current::new(Purpose::Serving.name()).with_self_signed(names).map_err(Error::Given)?);
-    if let Some(known) = files.certificate(Purpose::Serving)?
-        && known.is_for(&csr::user(&options.node_name))
-        && known.names(options.address)
-        && !known.expired(clock.now())
+    let serving = Arc::new(IdentityResolver::new(Purpose::Serving.name()).with_self_signed(names).map_err(Error::Config)?);
+    if let Some(existing) = cert_store.read_certificate(Purpose::Serving)?
+        && existing.is_for(&csr::user(&options.node_name))
+        && existing.has_address(options.address)
+        && !existing.is_expired(clock.now())
     {
-        serving.set(known);
+        serving.set(existing);
     }
     Ok(Membership {
         client,
         ca_pem,
         serving,
-        files: files.clone(),
-        own,
+        cert_store: cert_store.clone(),
+        client_identity,
         server: options.server.clone(),
         token: options.token.clone(),
         node_name: options.node_name.clone(),
@@ -186,12 +188,12 @@ async fn try_once(options: &Options, files: &Files, clock: &Arc<dyn Clock>) -> R
 }
 
 impl Membership {
-    /// Gets the serving certificate, and renews both in time. Ends only when dropped.
-    pub async fn keep(&self) -> std::convert::Infallible {
+    /// Obtains the serving certificate and renews both certificates until cancelled.
+    pub async fn renew_certificates(&self) -> std::convert::Infallible {
         tokio::select! {
             biased;
-            never = renewal::keep(self, Purpose::Client, &self.own) => never,
-            never = renewal::keep(self, Purpose::Serving, &self.serving) => never,
+            never = renewal::run(self, Purpose::Client, &self.client_identity) => never,
+            never = renewal::run(self, Purpose::Serving, &self.serving) => never,
         }
     }
 }

@@ -1,30 +1,29 @@
-//! Every delay and bound of joining, as named constants (listed in docs/limits.md).
-//!
-//! In: nothing. Out: constants. Never: a value that an option decides.
+//! Timeouts and limits for joining a cluster (listed in docs/limits.md).
 
 use std::time::Duration;
 
-/// First delay before a server that did not answer is asked again.
+/// Initial delay before retrying an unreachable server.
 pub const RETRY_BASE: Duration = Duration::from_millis(500);
-/// Longest such delay.
+/// Maximum delay between retries.
 pub const RETRY_CAP: Duration = Duration::from_secs(10);
-/// How long a connection to the API server may take.
+/// Timeout for connecting to the API server.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the API server may take to begin its answer, or pause in one that is no watch's.
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// After so much silence of a connection its other end is asked whether it is there.
+/// Timeout for response headers, and for each body chunk of a non-watch request.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// Idle time before the first TCP keepalive probe.
 pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
-/// How often that is asked.
+/// Interval between TCP keepalive probes.
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
-/// How often in vain before the connection is given up.
+/// Unanswered keepalive probes before the connection is dropped.
 pub const KEEPALIVE_RETRIES: u32 = 3;
-/// What was sent and is not acknowledged for so long ends the connection: a cut network is noticed by the next one.
-pub const UNACKNOWLEDGED: Duration = Duration::from_secs(12);
-/// Unused connections are kept for so long.
-pub const POOL_IDLE: Duration = Duration::from_secs(60);
-/// Most seconds that a watch for one's own request takes before it is asked for anew.
+/// How long sent data may remain unacknowledged before the connection is dropped.
+pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long idle connections stay in the pool.
+pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout in seconds of each watch on a CertificateSigningRequest.
 pub const REQUEST_WATCH_SECONDS: u32 = 240;
-/// Percent of a certificate's time after which it is renewed (upstream: 70 to 90, by chance).
+/// Percentage of a certificate's lifetime after which it is renewed. Upstream picks 70 to 90 at
+/// random.
 pub const RENEWAL_PERCENT: i64 = 80;
-/// A certificate is looked at again after at most so long, as clocks may be set.
-pub const LOOK_AGAIN: Duration = Duration::from_secs(3600);
+/// Maximum interval between expiry checks, in case the clock is adjusted.
+pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);

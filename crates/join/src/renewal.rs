@@ -1,69 +1,71 @@
-//! Keeps a certificate good: gets the first one if there is none, and the next before it ends.
-//!
-//! In: the membership, which certificate. Out: requests in time; the newest certificate in use and on disk. Never: gives up; a request
-//! while the last one waits for approval.
+//! Obtains a certificate if there is none and renews it before it expires. Failures are retried
+//! indefinitely, one request at a time.
 
 use std::{convert::Infallible, time::Duration};
 
 use piecework_client::backoff::{Backoff, RetryLimits};
 
-use crate::csr::{self, Purpose, Wanted};
-use crate::identity::{Current, Identity};
+use crate::csr::{self, Purpose, CertificateSpec};
+use crate::identity::{IdentityResolver, Identity};
 use crate::{Error, Membership, connection, limits};
 
-/// Ends only when dropped.
-pub(crate) async fn keep(membership: &Membership, purpose: Purpose, current: &Current) -> Infallible {
+/// Renews one certificate until cancelled.
+pub(crate) async fn run(membership: &Membership, purpose: Purpose, current: &IdentityResolver) -> Infallible {
     let mut backoff = Backoff::new(RetryLimits { base: limits::RETRY_BASE, cap: limits::RETRY_CAP });
-    // What is thought of the serving certificate depends on it.
-    let mut own = membership.own.subscribe();
+    // `is_postdated` judges the serving certificate against the client certificate.
+    let mut client_identity = membership.client_identity.subscribe();
     loop {
         if let Some(identity) = current.get()
-            && !is_early(membership, purpose, &identity).await
+            && !is_postdated(membership, purpose, &identity).await
         {
             let due = identity.renew_at(limits::RENEWAL_PERCENT);
-            let left = Duration::try_from(due.duration_since(membership.clock.now())).unwrap_or(Duration::ZERO);
-            if !left.is_zero() {
-                let _ = tokio::time::timeout(left.min(limits::LOOK_AGAIN), own.changed()).await;
+            let remaining = Duration::try_from(due.duration_since(membership.clock.now())).unwrap_or(Duration::ZERO);
+            if !remaining.is_zero() {
+                let _ = tokio::time::timeout(remaining.min(limits::RENEWAL_CHECK_INTERVAL), client_identity.changed()).await;
                 continue;
             }
         }
-        match obtain(membership, purpose).await.and_then(|issued| membership.files.write_certificate(purpose, &issued).map(|()| issued)) {
+        match obtain(membership, purpose).await.and_then(|issued| membership.cert_store.write_certificate(purpose, &issued).map(|()| issued)) {
             Ok(issued) => {
                 backoff.reset();
                 current.set(issued);
-                // A clock that is ahead takes the new one for an old one, too.
-                tokio::time::sleep(limits::LOOK_AGAIN).await;
+                // Avoid a renewal loop if the local clock is so far ahead that the new certificate
+                // looks due.
+                tokio::time::sleep(limits::RENEWAL_CHECK_INTERVAL).await;
             }
             Err(error) => {
-                tracing::warn!(%error, "no new {} certificate; trying again", purpose.name());
+                tracing::warn!(%error, "failed to obtain a {} certificate; retrying", purpose.name());
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
     }
 }
 
-/// Whether it was issued by a clock that was ahead. If it is this machine's clock that is behind, the server takes the node's certificate,
-/// and that one has not begun either.
-async fn is_early(membership: &Membership, purpose: Purpose, identity: &Identity) -> bool {
+/// Returns whether the certificate is not yet valid because the issuer's clock was ahead.
+///
+/// If the local clock is behind instead, the server still accepts the client certificate, and both
+/// certificates look not yet valid.
+async fn is_postdated(membership: &Membership, purpose: Purpose, identity: &Identity) -> bool {
     let now = membership.clock.now();
     !identity.has_begun(now)
         && match purpose {
             Purpose::Client => membership.client.apiserver_version().await.is_err(),
-            Purpose::Serving => membership.own.get().is_some_and(|own| own.has_begun(now)),
+            Purpose::Serving => membership.client_identity.get().is_some_and(|client_identity| client_identity.has_begun(now)),
         }
 }
 
-/// With the node's own certificate. Where that is refused and its time is over or has not come, with the token.
+/// Requests a certificate as the node. Falls back to the bootstrap token if that fails while the
+/// client certificate is outside its validity period.
 async fn obtain(membership: &Membership, purpose: Purpose) -> Result<Identity, Error> {
-    let wanted = Wanted { purpose, node_name: &membership.node_name, address: membership.address };
-    let obtained = csr::obtain(&membership.client, &wanted).await;
+    let spec = CertificateSpec { purpose, node_name: &membership.node_name, address: membership.address };
+    let result = csr::obtain(&membership.client, &spec).await;
     let now = membership.clock.now();
-    let is_good = membership.own.get().is_some_and(|own| own.has_begun(now) && !own.expired(now));
-    match (obtained, &membership.token) {
-        (obtained, _) if obtained.is_ok() || is_good || purpose != Purpose::Client => obtained,
-        (_, Some(token)) => csr::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &wanted).await,
-        (obtained, None) => obtained.map_err(|error| {
-            Error::Given(format!("{error}; by this machine's clock its certificate is no good: start again with a token (--token-file)"))
+    let is_valid = membership.client_identity.get().is_some_and(|client_identity| client_identity.has_begun(now) && !client_identity.is_expired(now));
+    match (result, &membership.token) {
+        (result, _) if result.is_ok() || is_valid || purpose != Purpose::Client => result,
+        (_, Some(token)) => csr::obtain(&connection::with_token(&membership.server, &membership.ca_pem, token)?, &spec).await,
+        (result, None) => result.map_err(|error| {
+            Error::Config(format!("{error}; the client certificate is expired or not yet valid by this host's clock: restart with a token (--token-file)"))
         }),
     }
 }

@@ -1,4 +1,4 @@
-//! A machine joins a real API server over TLS, with the controllers that approve and sign.
+//! Tests joining a real API server over TLS, with the approving and signing controllers.
 #![allow(clippy::unwrap_used)]
 
 use std::{
@@ -20,7 +20,7 @@ use piecework_api::{bootstrap_token, certificates::Request};
 use piecework_apiserver::{ApiServer, Identity, pki::Pki};
 use piecework_client::Api;
 use piecework_client::clock::SystemClock;
-use piecework_controllers::certificates::{Authority, SignError};
+use piecework_controllers::certificates::{CertificateSigner, SignError};
 use piecework_store::{EmbeddedOptions, EmbeddedStore};
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
@@ -28,7 +28,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 use super::*;
 
 /// A test that waits longer than this has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const TOKEN: &str = "abcdef.0123456789abcdef";
 
 struct Signer(Pki);
@@ -39,17 +39,17 @@ impl std::fmt::Debug for Signer {
     }
 }
 
-impl Authority for Signer {
+impl CertificateSigner for Signer {
     fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError> {
         self.0.sign_request(request, usages, seconds).map_err(|error| SignError::Rejected(error.into()))
     }
 
-    fn reserved(&self) -> Vec<String> {
+    fn reserved_names(&self) -> Vec<String> {
         vec!["10.0.0.1".into()]
     }
 }
 
-struct Cluster {
+struct TestCluster {
     server: Server,
     admin: Client,
     ca: String,
@@ -58,12 +58,12 @@ struct Cluster {
     _stop: watch::Sender<bool>,
 }
 
-async fn cluster() -> Cluster {
+async fn cluster() -> TestCluster {
     cluster_publishing("").await
 }
 
 /// Starts a cluster whose `cluster-info` lists `other_ca` before the CA that signed the server.
-async fn cluster_publishing(other_ca: &str) -> Cluster {
+async fn cluster_publishing(other_ca: &str) -> TestCluster {
     let directory = tempfile::tempdir().unwrap();
     let pki = Pki::open(&directory.path().join("pki")).unwrap();
     let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
@@ -85,14 +85,14 @@ async fn cluster_publishing(other_ca: &str) -> Cluster {
     tasks.spawn(async move { served.serve(listener, tls, stopped).await.unwrap() });
     let admin = Client::new(api.in_process(Identity::new("admin", &["system:masters"])), "default");
     let ca = pki.ca_pem.clone();
-    let options = piecework_controllers::Options { authority: Some(Arc::new(Signer(pki))), ..Default::default() };
+    let options = piecework_controllers::Options { signer: Some(Arc::new(Signer(pki))), ..Default::default() };
     tasks.spawn(piecework_controllers::run(admin.clone(), Arc::new(SystemClock), options));
-    Cluster { server: Server::parse(&format!("https://{address}")).unwrap(), admin, ca, directory, _tasks: tasks, _stop: stop }
+    TestCluster { server: Server::parse(&format!("https://{address}")).unwrap(), admin, ca, directory, _tasks: tasks, _stop: stop }
 }
 
-impl Cluster {
-    async fn make_token(&self) {
-        let secret = bootstrap_token::secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
+impl TestCluster {
+    async fn create_token(&self) {
+        let secret = bootstrap_token::build_secret(&Token::parse(TOKEN).unwrap(), None, &[], "");
         let secrets: Api<Secret> = Api::namespaced(self.admin.clone(), "kube-system");
         secrets.create(&PostParams::default(), &piecework_codec::from_value(&secret).unwrap()).await.unwrap();
     }
@@ -108,21 +108,21 @@ impl Cluster {
         }
     }
 
-    /// What the agent writes once it listens.
-    async fn tell_addresses(&self, node: &str) {
-        let all: Api<Node> = Api::all(self.admin.clone());
+    /// Sets the Node's addresses, as the agent does once it is listening.
+    async fn set_node_addresses(&self, node: &str) {
+        let nodes: Api<Node> = Api::all(self.admin.clone());
         let addresses =
             json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}, {"type": "Hostname", "address": node}]}});
         let patch = piecework_client::patch::Patch::Merge(addresses);
-        piecework_client::patch::patch_status::<Node>(&all, node, "test", &patch).await.unwrap();
+        piecework_client::patch::patch_status::<Node>(&nodes, node, "test", &patch).await.unwrap();
     }
 
-    async fn enter(&self, options: Options) -> Result<Membership, Error> {
-        tokio::time::timeout(PATIENCE, enter(options, Arc::new(SystemClock))).await.unwrap()
+    async fn join(&self, options: Options) -> Result<Membership, Error> {
+        tokio::time::timeout(TIMEOUT, join(options, Arc::new(SystemClock))).await.unwrap()
     }
 }
 
-async fn who(client: &Client) -> String {
+async fn username(client: &Client) -> String {
     let reviews: Api<SelfSubjectReview> = Api::all(client.clone());
     let review = reviews.create(&PostParams::default(), &SelfSubjectReview::default()).await.unwrap();
     review.status.unwrap().user_info.unwrap().username.unwrap()
@@ -133,131 +133,132 @@ fn node(name: &str) -> Node {
 }
 
 #[tokio::test]
-async fn a_token_becomes_certificates_that_are_kept() {
+async fn exchanges_token_for_stored_certificates() {
     let cluster = cluster().await;
-    cluster.make_token().await;
-    let membership = cluster.enter(cluster.options(Some(TOKEN))).await.unwrap();
+    cluster.create_token().await;
+    let membership = cluster.join(cluster.options(Some(TOKEN))).await.unwrap();
     assert_eq!(membership.ca_pem, cluster.ca);
-    assert_eq!(who(&membership.client).await, "system:node:n1");
+    assert_eq!(username(&membership.client).await, "system:node:n1");
     let nodes: Api<Node> = Api::all(membership.client.clone());
-    assert!(nodes.create(&PostParams::default(), &node("n2")).await.is_err(), "another node's");
+    assert!(nodes.create(&PostParams::default(), &node("n2")).await.is_err(), "a node must not create other Nodes");
     nodes.create(&PostParams::default(), &node("n1")).await.unwrap();
 
-    // The serving certificate waits until the Node says where it is.
+    // The serving certificate is not approved until the Node reports its addresses.
     let serving = membership.serving.clone();
-    let keeping = tokio::spawn(async move { membership.keep().await });
-    cluster.tell_addresses("n1").await;
-    let issued = tokio::time::timeout(PATIENCE, serving.issued()).await.unwrap();
-    assert!(issued.names("127.0.0.1".parse().unwrap()) && issued.is_for("system:node:n1"));
-    keeping.abort();
+    let renewal = tokio::spawn(async move { membership.renew_certificates().await });
+    cluster.set_node_addresses("n1").await;
+    let issued = tokio::time::timeout(TIMEOUT, serving.wait_until_issued()).await.unwrap();
+    assert!(issued.has_address("127.0.0.1".parse().unwrap()) && issued.is_for("system:node:n1"));
+    renewal.abort();
 
-    // Another life of the machine needs neither token nor approval.
+    // A restart needs neither a token nor approval.
     let requests: Api<CertificateSigningRequest> = Api::all(cluster.admin.clone());
     let before = requests.list(&ListParams::default()).await.unwrap().items.len();
     assert_eq!(before, 2);
-    let again = cluster.enter(cluster.options(None)).await.unwrap();
-    assert_eq!(who(&again.client).await, "system:node:n1");
-    assert!(again.serving.get().is_some());
+    let restarted = cluster.join(cluster.options(None)).await.unwrap();
+    assert_eq!(username(&restarted.client).await, "system:node:n1");
+    assert!(restarted.serving.get().is_some());
     assert_eq!(requests.list(&ListParams::default()).await.unwrap().items.len(), before);
-    // Under another name the machine is another node.
+    // The stored certificate is not valid for a different node name.
     let other = Options { node_name: "n2".into(), ..cluster.options(None) };
-    assert!(matches!(cluster.enter(other).await, Err(Error::Given(_))));
-    // Another cluster's authority.
-    let elsewhere = Options { trust: Trust { hashes: vec!["sha256:00".into()], ..Trust::default() }, ..cluster.options(None) };
-    assert!(matches!(cluster.enter(elsewhere).await, Err(Error::Untrusted(_))));
+    assert!(matches!(cluster.join(other).await, Err(Error::Config(_))));
+    // A pin for another cluster's CA.
+    let wrong_pin = Options { trust: Trust { hashes: vec!["sha256:00".into()], ..Trust::default() }, ..cluster.options(None) };
+    assert!(matches!(cluster.join(wrong_pin).await, Err(Error::Untrusted(_))));
 }
 
-/// A clock that can be set forward, by seconds.
+/// The system clock plus an adjustable offset in seconds.
 #[derive(Default)]
-struct Settable(AtomicI64);
+struct OffsetClock(AtomicI64);
 
-impl Clock for Settable {
+impl Clock for OffsetClock {
     fn now(&self) -> Timestamp {
         SystemClock.now() + SignedDuration::from_secs(self.0.load(Ordering::Relaxed))
     }
 }
 
 #[tokio::test]
-async fn certificates_are_renewed_before_they_end() {
+async fn renews_certificates_before_expiry() {
     let cluster = cluster().await;
-    cluster.make_token().await;
-    let clock = Arc::new(Settable::default());
-    let entered = tokio::time::timeout(PATIENCE, enter(cluster.options(Some(TOKEN)), clock.clone())).await;
-    let membership = Arc::new(entered.unwrap().unwrap());
+    cluster.create_token().await;
+    let clock = Arc::new(OffsetClock::default());
+    let joined = tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
+    let membership = Arc::new(joined.unwrap().unwrap());
     let nodes: Api<Node> = Api::all(membership.client.clone());
     nodes.create(&PostParams::default(), &node("n1")).await.unwrap();
-    cluster.tell_addresses("n1").await;
-    let keep = || {
+    cluster.set_node_addresses("n1").await;
+    let spawn_renewal = || {
         let membership = membership.clone();
-        tokio::spawn(async move { membership.keep().await })
+        tokio::spawn(async move { membership.renew_certificates().await })
     };
-    let keeping = keep();
-    let first = [membership.own.get().unwrap(), tokio::time::timeout(PATIENCE, membership.serving.issued()).await.unwrap()];
-    keeping.abort();
+    let renewal = spawn_renewal();
+    let first = [membership.client_identity.get().unwrap(), tokio::time::timeout(TIMEOUT, membership.serving.wait_until_issued()).await.unwrap()];
+    renewal.abort();
 
-    // Nine tenths of the year are over.
+    // Advance to 90% of the one-year lifetime.
     clock.0.store(330 * 24 * 3600, Ordering::Relaxed);
-    assert!(first.iter().all(|identity| !identity.expired(clock.now())));
-    let changes = [membership.own.subscribe(), membership.serving.subscribe()];
-    let keeping = keep();
+    assert!(first.iter().all(|identity| !identity.is_expired(clock.now())));
+    let changes = [membership.client_identity.subscribe(), membership.serving.subscribe()];
+    let renewal = spawn_renewal();
     for mut change in changes {
-        tokio::time::timeout(PATIENCE, change.changed()).await.unwrap().unwrap();
+        tokio::time::timeout(TIMEOUT, change.changed()).await.unwrap().unwrap();
     }
-    // By this clock the new ones are as old: they are not replaced for that.
+    // The new certificates also look due by this clock, but must not be renewed again.
     let requests: Api<CertificateSigningRequest> = Api::all(cluster.admin.clone());
     assert_eq!(requests.list(&ListParams::default()).await.unwrap().items.len(), 4);
     clock.0.store(0, Ordering::Relaxed);
-    keeping.abort();
-    // The next life of the machine finds the new ones, and they are good.
-    let again = cluster.enter(cluster.options(None)).await.unwrap();
-    assert_eq!(who(&again.client).await, "system:node:n1");
-    for (old, new) in first.iter().zip([again.own.get(), again.serving.get()]) {
+    renewal.abort();
+    // A restart loads the renewed certificates.
+    let restarted = cluster.join(cluster.options(None)).await.unwrap();
+    assert_eq!(username(&restarted.client).await, "system:node:n1");
+    for (old, new) in first.iter().zip([restarted.client_identity.get(), restarted.serving.get()]) {
         assert_ne!(old.pem, new.unwrap().pem);
     }
 }
 
 #[tokio::test]
-async fn the_token_replaces_a_certificate_that_is_refused_for_its_time() {
+async fn falls_back_to_token_outside_validity_period() {
     let cluster = cluster().await;
-    cluster.make_token().await;
+    cluster.create_token().await;
     for days in [400, -2] {
-        let clock = Arc::new(Settable::default());
-        let entered = tokio::time::timeout(PATIENCE, enter(cluster.options(Some(TOKEN)), clock.clone())).await;
-        let mut membership = entered.unwrap().unwrap();
-        // The server's clock cannot be set here. A connection that is refused fails as a certificate does.
-        let nobody = Server::parse("https://127.0.0.1:1").unwrap();
-        membership.client = connection::with_certificate(&nobody, &cluster.ca, membership.own.clone()).unwrap();
+        let clock = Arc::new(OffsetClock::default());
+        let joined = tokio::time::timeout(TIMEOUT, join(cluster.options(Some(TOKEN)), clock.clone())).await;
+        let mut membership = joined.unwrap().unwrap();
+        // The server's clock cannot be changed, so simulate a rejected certificate with a refused
+        // connection.
+        let unreachable = Server::parse("https://127.0.0.1:1").unwrap();
+        membership.client = connection::with_certificate(&unreachable, &cluster.ca, membership.client_identity.clone()).unwrap();
         clock.0.store(days * 24 * 3600, Ordering::Relaxed);
-        let mut change = membership.own.subscribe();
+        let mut change = membership.client_identity.subscribe();
         tokio::select! {
             biased;
-            changed = tokio::time::timeout(PATIENCE, change.changed()) => changed.unwrap().unwrap(),
-            never = membership.keep() => match never {},
+            changed = tokio::time::timeout(TIMEOUT, change.changed()) => changed.unwrap().unwrap(),
+            never = membership.renew_certificates() => match never {},
         }
     }
 }
 
 #[tokio::test]
-async fn who_shows_the_wrong_token_is_told_so() {
+async fn rejects_invalid_token() {
     let cluster = cluster().await;
-    cluster.make_token().await;
-    let own = hash(&cluster.ca);
-    // Made sure of by the token's signature, by a file; the hash holds in both cases.
-    let wrong =
-        Options { trust: Trust { hashes: vec![own.clone()], ..Trust::default() }, ..cluster.options(Some("abcdef.0123456789abcdee")) };
-    assert!(matches!(cluster.enter(wrong).await, Err(Error::Untrusted(_))), "the signature is another's");
-    let file = Trust { certificate: Some(cluster.ca.clone()), hashes: vec![own] };
-    let wrong = Options { trust: file.clone(), ..cluster.options(Some("abcdef.0123456789abcdee")) };
-    assert!(matches!(cluster.enter(wrong).await, Err(Error::Refused(why)) if why.contains("401")));
-    let right = Options { trust: file, ..cluster.options(Some(TOKEN)) };
-    assert_eq!(who(&cluster.enter(right).await.unwrap().client).await, "system:node:n1");
+    cluster.create_token().await;
+    let pin = hash(&cluster.ca);
+    // Verify the server first by token signature, then by CA file. The pin matches in both cases.
+    let wrong_token =
+        Options { trust: Trust { hashes: vec![pin.clone()], ..Trust::default() }, ..cluster.options(Some("abcdef.0123456789abcdee")) };
+    assert!(matches!(cluster.join(wrong_token).await, Err(Error::Untrusted(_))), "the signature must not verify");
+    let file = Trust { certificate: Some(cluster.ca.clone()), hashes: vec![pin] };
+    let wrong_token = Options { trust: file.clone(), ..cluster.options(Some("abcdef.0123456789abcdee")) };
+    assert!(matches!(cluster.join(wrong_token).await, Err(Error::Rejected(reason)) if reason.contains("401")));
+    let valid = Options { trust: file, ..cluster.options(Some(TOKEN)) };
+    assert_eq!(username(&cluster.join(valid).await.unwrap().client).await, "system:node:n1");
 
-    // A token that is gone lets nobody in.
+    // A deleted token is rejected.
     let secrets: Api<Secret> = Api::namespaced(cluster.admin.clone(), "kube-system");
     secrets.delete("bootstrap-token-abcdef", &DeleteParams::default()).await.unwrap();
-    let late = Options { node_name: "n3".into(), directory: cluster.directory.path().join("late"), ..cluster.options(Some(TOKEN)) };
-    let late = Options { trust: Trust { certificate: Some(cluster.ca.clone()), hashes: Vec::new() }, ..late };
-    assert!(matches!(cluster.enter(late).await, Err(Error::Refused(why)) if why.contains("401")));
+    let revoked = Options { node_name: "n3".into(), directory: cluster.directory.path().join("late"), ..cluster.options(Some(TOKEN)) };
+    let revoked = Options { trust: Trust { certificate: Some(cluster.ca.clone()), hashes: Vec::new() }, ..revoked };
+    assert!(matches!(cluster.join(revoked).await, Err(Error::Rejected(reason)) if reason.contains("401")));
 }
 
 fn hash(pem: &str) -> String {
@@ -273,28 +274,28 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
     let other = generate_ca();
     let cluster = cluster_publishing(&other).await;
     let bundle = format!("{other}{}", cluster.ca);
-    cluster.make_token().await;
+    cluster.create_token().await;
     // Also waits until `cluster-info` is signed, so single attempts suffice below.
-    assert_eq!(cluster.enter(cluster.options(Some(TOKEN))).await.unwrap().ca_pem, bundle);
+    assert_eq!(cluster.join(cluster.options(Some(TOKEN))).await.unwrap().ca_pem, bundle);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     for source in ["cluster-info", "file", "stored"] {
         for pinned in [vec![other.as_str()], vec![cluster.ca.as_str()], vec![other.as_str(), cluster.ca.as_str()]] {
             let directory = tempfile::tempdir().unwrap();
-            let files = Files::open(directory.path()).unwrap();
+            let store = CertStore::open(directory.path()).unwrap();
             if source == "stored" {
-                files.write_authority(&bundle).unwrap();
+                store.write_ca(&bundle).unwrap();
             }
             let trust =
                 Trust { certificate: (source == "file").then(|| bundle.clone()), hashes: pinned.iter().map(|ca| hash(ca)).collect() };
-            let joined = try_once(&Options { trust, ..cluster.options(Some(TOKEN)) }, &files, &clock).await.map(|joined| joined.ca_pem);
+            let joined = try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock).await.map(|joined| joined.ca_pem);
             if pinned.contains(&cluster.ca.as_str()) {
                 assert_eq!(joined.unwrap(), pinned.concat(), "{source}");
-                assert_eq!(files.authority().unwrap(), Some(pinned.concat()), "{source}");
+                assert_eq!(store.read_ca().unwrap(), Some(pinned.concat()), "{source}");
             } else {
                 let error = joined.unwrap_err().to_string();
                 assert!(error.contains("invalid peer certificate") && error.contains("--ca-cert-hash"), "{source}: {error}");
                 let trust = Trust { certificate: None, hashes: vec![hash(&cluster.ca)] };
-                let retried = try_once(&Options { trust, ..cluster.options(Some(TOKEN)) }, &files, &clock).await;
+                let retried = try_join(&Options { trust, ..cluster.options(Some(TOKEN)) }, &store, &clock).await;
                 assert_eq!(retried.unwrap().ca_pem, cluster.ca, "{source}");
             }
         }
@@ -310,6 +311,6 @@ fn a_ca_file_replaces_a_stored_bundle_that_it_overlaps() {
     assert_eq!(restart(&new, &both).unwrap(), new);
     assert!(matches!(restart(&new, &old), Err(Error::Untrusted(_))));
     for malformed in ["", &both[..both.len() - 100]] {
-        assert!(matches!(restart(malformed, &new), Err(Error::Given(_))));
+        assert!(matches!(restart(malformed, &new), Err(Error::Config(_))));
     }
 }

@@ -1,8 +1,7 @@
-//! Which authority a machine trusts before it has shown anything: a file, a hash of its key, or what the holders of the token signed
-//! (kubeadm's ways).
+//! Establishes which CAs to trust before any credentials are sent.
 //!
-//! In: what was given with the command, the server's public description. Out: the authority's certificate. Never: an authority on nothing
-//! but the server's own word.
+//! As with kubeadm, the CA comes from a file or from a `cluster-info` ConfigMap signed with the
+//! bootstrap token, and can be pinned by public key hash.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -44,7 +43,7 @@ struct CaCertificate {
 
 /// Parses every certificate of a bundle. `source` names the bundle in errors.
 fn parse_bundle(bundle: &str, source: &str) -> Result<Vec<CaCertificate>, Error> {
-    let invalid = |reason: String| Error::Given(format!("{source}: {reason}"));
+    let invalid = |reason: String| Error::Config(format!("{source}: {reason}"));
     let mut certificates = Vec::new();
     for der in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
         let der = der.map_err(|error| invalid(format!("invalid PEM: {error}")))?;
@@ -94,38 +93,38 @@ impl Trust {
     }
 }
 
-/// The authority of a server that was not met before.
-pub(crate) async fn find(server: &Server, trust: &Trust, token: Option<&Token>) -> Result<String, Error> {
+/// Determines the CA bundle for a first join.
+pub(crate) async fn discover_ca(server: &Server, trust: &Trust, token: Option<&Token>) -> Result<String, Error> {
     if let Some(pem) = &trust.certificate {
         return trust.select(pem, "--ca-file");
     }
-    let token = token.ok_or_else(|| Error::Given("to join, a bootstrap token is needed (--token-file)".into()))?;
-    // Whoever answers: what it says counts only by the signature.
-    let tls = insecure_tls::client_config().map_err(|error| Error::Given(format!("TLS: {error}")))?;
+    let token = token.ok_or_else(|| Error::Config("to join, a bootstrap token is needed (--token-file)".into()))?;
+    // TLS is unverified here. The token signature authenticates the response.
+    let tls = insecure_tls::client_config().map_err(|error| Error::Config(format!("TLS: {error}")))?;
     let api: Api<ConfigMap> = Api::namespaced(connection::client(server, tls, None), CLUSTER_INFO_NAMESPACE);
-    let info = api.get(CLUSTER_INFO).await.map_err(|error| connection::error("read the cluster's description", error))?;
-    let pem = signed_authority(&info, token)?;
+    let info = api.get(CLUSTER_INFO).await.map_err(|error| connection::classify_error("read the cluster-info ConfigMap", error))?;
+    let pem = extract_verified_ca(&info, token)?;
     trust.select(&pem, CLUSTER_INFO)
 }
 
-/// The authority in a description that a holder of the token signed.
-fn signed_authority(info: &ConfigMap, token: &Token) -> Result<String, Error> {
+/// Verifies the token's signature on `cluster-info` and extracts the CA bundle.
+fn extract_verified_ca(info: &ConfigMap, token: &Token) -> Result<String, Error> {
     let entry = |name: &str| info.data.as_ref().and_then(|data| data.get(name)).map(String::as_str);
     let kubeconfig = entry(KUBECONFIG).ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} has no {KUBECONFIG}")))?;
-    // A token that was made just now has not signed yet.
+    // A new token may not have a signature yet, so this error is retryable.
     let signature = entry(&format!("{SIGNATURE_PREFIX}{}", token.id)).ok_or_else(|| {
         Error::Unreachable(format!(
-            "the server's description is not signed by token {}: it is unknown there, has expired, or has no usage-bootstrap-signing (then give --ca-file)",
+            "cluster-info is not signed by token {}: the token is unknown, expired or lacks usage-bootstrap-signing (in that case, pass --ca-file)",
             token.id
         ))
     })?;
-    if !token.verifies(kubeconfig, signature) {
+    if !token.verify(kubeconfig, signature) {
         return Err(Error::Untrusted(format!(
-            "the server's description is not signed with the secret of token {}: the token is wrong, or somebody is in between",
+            "cluster-info is not signed with the secret of token {}: the token is wrong or the connection is being intercepted",
             token.id
         )));
     }
     let data = kubeconfig.lines().find_map(|line| line.trim().strip_prefix("certificate-authority-data:")).unwrap_or_default().trim();
     let decoded = STANDARD.decode(data).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded.filter(|pem| !pem.is_empty()).ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} names no authority")))
+    decoded.filter(|pem| !pem.is_empty()).ok_or_else(|| Error::Untrusted(format!("{CLUSTER_INFO} contains no CA certificate")))
 }

@@ -1,6 +1,5 @@
-//! Values beside Rust's own: `object["kind"] == "Pod"`.
-//!
-//! In: a value and a text, a number or a truth. Out: whether it is that. Never: equality across types (`"1"` is not `1`).
+//! Compares values with Rust strings, integers and booleans, as in `object["kind"] == "Pod"`. Types
+//! are not coerced, so `"1"` differs from `1`.
 
 use crate::{Text, Value};
 
@@ -17,6 +16,6 @@ macro_rules! comparable {
 
 comparable! {
     str, &str, String, Text => |value, text| value.as_str().map(str::as_bytes) == Some(text.as_bytes());
-    bool => |value, truth| value.as_bool() == Some(*truth);
+    bool => |value, boolean| value.as_bool() == Some(*boolean);
     i32, i64, u16, u32, u64, usize => |value, number| value.as_number() == Some(&(*number).into());
 }

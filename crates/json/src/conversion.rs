@@ -1,7 +1,5 @@
-//! Rust's values as JSON values.
-//!
-//! In: texts, numbers, lists, maps, options; values of `serde_json`. Out: values, and those of `serde_json` for libraries that want them.
-//! Never: a failure: a number that JSON does not have is null.
+//! Infallible conversions from Rust types to values, and to and from `serde_json::Value`.
+//! Non-finite floats become null.
 
 use std::{
     borrow::Cow,
@@ -10,7 +8,7 @@ use std::{
 
 use crate::{Map, Number, Text, Value};
 
-/// What `json!` can put in without taking it away. Other types go through `to_value`.
+/// Converts to a [`Value`] by reference, for use in `json!`. Other types need [`crate::to_value`].
 pub trait ToValue {
     fn to_value(&self) -> Value;
 }
@@ -32,7 +30,7 @@ macro_rules! convertible {
 }
 
 convertible! {
-    bool => |truth| Value::Bool(truth);
+    bool => |boolean| Value::Bool(boolean);
     i32, i64, u8, u16, u32, u64, usize => |number| Value::Number(number.into());
     f64 => |number| Number::from_f64(number).map_or(Value::Null, Value::Number);
     Number => |number| Value::Number(number);
@@ -41,7 +39,7 @@ convertible! {
     Map => |map| Value::Object(map);
     serde_json::Value => |other| match other {
         serde_json::Value::Null => Value::Null,
-        serde_json::Value::Bool(truth) => truth.into(),
+        serde_json::Value::Bool(boolean) => boolean.into(),
         serde_json::Value::Number(number) => number.into(),
         serde_json::Value::String(text) => text.into(),
         serde_json::Value::Array(list) => list.into(),
@@ -53,7 +51,7 @@ impl From<&Value> for serde_json::Value {
     fn from(value: &Value) -> Self {
         match value {
             Value::Null => Self::Null,
-            Value::Bool(truth) => Self::Bool(*truth),
+            Value::Bool(boolean) => Self::Bool(*boolean),
             Value::Number(number) => Self::Number(number.clone()),
             Value::String(text) => text.as_str().into(),
             Value::Array(list) => list.iter().collect(),

@@ -1,6 +1,4 @@
-//! A few fields in one allocation, which copies share until one of them is changed.
-//!
-//! In: fields and their places. Out: slices of them. Never: an order of its own; a change that another copy shows.
+//! A small copy-on-write list of fields in a single allocation. The caller maintains the order.
 
 use std::{iter, mem, ops::Deref, sync::Arc};
 
@@ -8,12 +6,12 @@ use crate::{Text, Value};
 
 pub(crate) type Field = (Text, Value);
 
-/// Fields that a list has room for beyond its own after it had to grow. Defaults come several at a time.
-const SPARE_FIELDS: usize = 4;
+/// Slots added when the list grows, since defaulting inserts several fields at a time.
+const GROWTH_SLOTS: usize = 4;
 
 #[derive(Clone)]
 pub(crate) struct FieldList {
-    /// Blank from `length` on.
+    /// Slots from `length` onwards hold default values.
     slots: Option<Arc<[Field]>>,
     length: u8,
 }
@@ -21,38 +19,38 @@ pub(crate) struct FieldList {
 impl FieldList {
     pub(crate) const EMPTY: FieldList = FieldList { slots: None, length: 0 };
 
-    /// Leaves blanks.
+    /// Moves the fields out, leaving default values.
     pub(crate) fn take_from(fields: &mut [Field]) -> Self {
-        let length = u8::try_from(fields.len()).expect("many fields are a tree");
+        let length = u8::try_from(fields.len()).expect("large maps use a BTreeMap");
         FieldList { slots: (length > 0).then(|| fields.iter_mut().map(mem::take).collect()), length }
     }
 
-    /// The fields and `more` blanks, from here on this list's alone.
-    fn own(&mut self, more: usize) -> &mut [Field] {
+    /// Unshares the storage and returns the fields followed by `additional` empty slots.
+    fn reserve_mut(&mut self, additional: usize) -> &mut [Field] {
         let length = usize::from(self.length);
-        if self.slots.as_ref().map_or(0, |slots| slots.len()) < length + more {
-            let blanks = iter::repeat_with(Field::default).take(SPARE_FIELDS);
+        if self.slots.as_ref().map_or(0, |slots| slots.len()) < length + additional {
+            let blanks = iter::repeat_with(Field::default).take(GROWTH_SLOTS);
             self.slots = Some(match self.slots.as_mut().and_then(Arc::get_mut) {
-                Some(alone) => alone.iter_mut().map(mem::take).chain(blanks).collect(),
+                Some(unique) => unique.iter_mut().map(mem::take).chain(blanks).collect(),
                 None => self.iter().cloned().chain(blanks).collect(),
             });
         }
-        self.slots.as_mut().map_or(&mut [], |slots| &mut Arc::make_mut(slots)[..length + more])
+        self.slots.as_mut().map_or(&mut [], |slots| &mut Arc::make_mut(slots)[..length + additional])
     }
 
     pub(crate) fn make_mut(&mut self) -> &mut [Field] {
-        self.own(0)
+        self.reserve_mut(0)
     }
 
-    pub(crate) fn insert(&mut self, at: usize, field: Field) {
-        let rest = &mut self.own(1)[at..];
+    pub(crate) fn insert(&mut self, index: usize, field: Field) {
+        let rest = &mut self.reserve_mut(1)[index..];
         rest.rotate_right(1);
         rest[0] = field;
         self.length += 1;
     }
 
-    pub(crate) fn remove(&mut self, at: usize) -> Field {
-        let rest = &mut self.make_mut()[at..];
+    pub(crate) fn remove(&mut self, index: usize) -> Field {
+        let rest = &mut self.make_mut()[index..];
         let field = mem::take(&mut rest[0]);
         rest.rotate_left(1);
         self.length -= 1;
@@ -61,12 +59,12 @@ impl FieldList {
 
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut Field) -> bool) {
         let (fields, mut kept) = (self.make_mut(), 0);
-        for at in 0..fields.len() {
-            if keep(&mut fields[at]) {
-                fields.swap(usize::from(kept), at);
+        for index in 0..fields.len() {
+            if keep(&mut fields[index]) {
+                fields.swap(usize::from(kept), index);
                 kept += 1;
             } else {
-                fields[at] = Field::default();
+                fields[index] = Field::default();
             }
         }
         self.length = kept;

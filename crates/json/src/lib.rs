@@ -37,5 +37,6 @@ pub use ser::{to_value, write_object};
 pub use serde_json::Number;
 pub use value::{Step, Value};
 
-/// A name or a string. Up to 23 bytes take no allocation; longer ones are shared by their copies.
+/// A key or string value. Up to 23 bytes are stored inline, and longer strings are
+/// reference-counted.
 pub type Text = smol_str::SmolStr;

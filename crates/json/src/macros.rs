@@ -1,12 +1,14 @@
-//! Values written as JSON in the source.
-//!
-//! In: JSON with Rust expressions in it. Out: a value. Never: takes away what it is given.
+//! The `json!` macro.
 
-/// `json!({"name": name, "ports": [80, port], (computed.name()): null})`. Expressions are `ToValue`; a name of several tokens stands in
+/// Builds a value from a JSON literal: `json!({"name": name, "ports": [80, port],
+/// (computed.name()): null})`.
+///
+/// Expressions are borrowed and must implement `ToValue`. A key of more than one token needs
 /// parentheses.
 #[macro_export]
 macro_rules! json {
-    // Each rule with `@` takes one element or field off the rest. A single token may be JSON that is no expression, so it is tried first.
+    // The `@` rules consume one element or field at a time. `tt` is tried first, since nested JSON
+    // is not a Rust expression.
     (@list [$($done:expr,)*]) => { $crate::Value::Array(vec![$($done),*]) };
     (@list [$($done:expr,)*] $next:tt $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };
     (@list [$($done:expr,)*] $next:expr $(, $($rest:tt)*)?) => { $crate::json!(@list [$($done,)* $crate::json!($next),] $($($rest)*)?) };

@@ -1,7 +1,7 @@
-//! The fields of a JSON object, in the order of their names.
+//! A copy-on-write JSON object, sorted by key.
 //!
-//! In: names and values. Out: the same. Never: a copy of shared fields for what changes nothing about them; time that grows with the square
-//! of their number.
+//! Shared storage is not copied for lookups or for removing a missing key. Large objects use a tree
+//! to avoid quadratic insertion time.
 
 use std::{collections::BTreeMap, fmt, mem, ops::Index, sync::Arc};
 
@@ -12,18 +12,19 @@ use crate::{
     field_list::{Field, FieldList},
 };
 
-/// Fields of a JSON object that are kept in a list. More are a tree, where a new one does not move the others.
-const FEW: usize = 32;
+/// Maximum fields of a JSON object stored as a list. Larger objects use a tree.
+const MAX_LIST_FIELDS: usize = 32;
 
-/// Copies share their fields until one of them is changed.
+/// A JSON object. Clones share storage until one is modified.
 #[derive(Clone)]
 pub struct Map(Fields);
 
 #[derive(Clone)]
 enum Fields {
-    /// Sorted, but searched from its beginning: most names differ by their lengths, which costs less to see than their order.
-    Few(FieldList),
-    Many(Arc<BTreeMap<Text, Value>>),
+    /// Sorted, but searched linearly: most keys differ in length, which is cheaper to compare than
+    /// order.
+    List(FieldList),
+    Tree(Arc<BTreeMap<Text, Value>>),
 }
 
 impl Default for Map {
@@ -33,62 +34,68 @@ impl Default for Map {
 }
 
 impl Map {
+    /// Creates an empty map without allocating.
     pub const fn new() -> Self {
-        Map(Fields::Few(FieldList::EMPTY))
+        Map(Fields::List(FieldList::EMPTY))
     }
 
-    /// Leaves blanks. Of equal names the last one counts.
+    /// Moves `fields` into a map, leaving default values. For duplicate keys, the last value wins.
     pub fn take_from(fields: &mut [(Text, Value)]) -> Self {
-        let ascend = |fields: &[Field]| fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()));
-        let mut are_distinct = ascend(fields);
+        let is_ascending = |fields: &[Field]| fields.is_sorted_by(|(one, _), (next, _)| one.bytes().lt(next.bytes()));
+        let mut are_distinct = is_ascending(fields);
         if !are_distinct {
             fields.sort_by(|(one, _), (other, _)| one.cmp(other));
-            are_distinct = ascend(fields);
+            are_distinct = is_ascending(fields);
         }
-        if are_distinct && fields.len() <= FEW {
-            return Map(Fields::Few(FieldList::take_from(fields)));
+        if are_distinct && fields.len() <= MAX_LIST_FIELDS {
+            return Map(Fields::List(FieldList::take_from(fields)));
         }
         let mut map = Map::new();
         map.extend(fields.iter_mut().map(mem::take));
         map
     }
 
-    /// Whether one is an unchanged copy of the other. Maps that are not may still be equal.
+    /// Returns whether both maps share storage. Unshared maps may still be equal.
     pub fn is_shared_with(&self, other: &Map) -> bool {
         match (&self.0, &other.0) {
-            (Fields::Few(one), Fields::Few(other)) => std::ptr::eq(&**one, &**other),
-            (Fields::Many(one), Fields::Many(other)) => Arc::ptr_eq(one, other),
+            (Fields::List(one), Fields::List(other)) => std::ptr::eq(&**one, &**other),
+            (Fields::Tree(one), Fields::Tree(other)) => Arc::ptr_eq(one, other),
             _ => false,
         }
     }
 
+    /// Returns the number of fields.
     pub fn len(&self) -> usize {
         self.iter().len()
     }
 
+    /// Returns whether the map has no fields.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns the value of a field.
     pub fn get(&self, name: &str) -> Option<&Value> {
         match &self.0 {
-            Fields::Few(list) => position(list, name).map(|at| &list[at].1),
-            Fields::Many(tree) => tree.get(name),
+            Fields::List(list) => position(list, name).map(|index| &list[index].1),
+            Fields::Tree(tree) => tree.get(name),
         }
     }
 
+    /// Returns whether the field exists.
     pub fn contains_key(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
 
+    /// Returns a field for mutation, unsharing the map if the field exists.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Value> {
         match &mut self.0 {
-            Fields::Few(list) => position(list, name).map(|at| &mut list.make_mut()[at].1),
-            Fields::Many(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name),
+            Fields::List(list) => position(list, name).map(|index| &mut list.make_mut()[index].1),
+            Fields::Tree(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.get_mut(name),
         }
     }
 
-    /// The field, which is made if it is missing.
+    /// Returns a field for mutation, inserting `value()` if it is missing.
     pub fn get_or_insert_with(&mut self, name: impl Into<Text>, value: impl FnOnce() -> Value) -> &mut Value {
         let (field, is_new) = self.field(name.into());
         if is_new {
@@ -97,76 +104,82 @@ impl Map {
         field
     }
 
-    /// Out: the value that it had.
+    /// Sets a field and returns its previous value.
     pub fn insert(&mut self, name: impl Into<Text>, value: Value) -> Option<Value> {
         let (field, is_new) = self.field(name.into());
         Some(mem::replace(field, value)).filter(|_| !is_new)
     }
 
-    /// Out: its value, and whether it is new, and null.
+    /// Returns the field's value and whether it was just inserted as null.
     fn field(&mut self, name: Text) -> (&mut Value, bool) {
         let fields = &mut self.0;
-        if let Fields::Few(list) = fields
-            && list.len() >= FEW
+        if let Fields::List(list) = fields
+            && list.len() >= MAX_LIST_FIELDS
         {
-            *fields = Fields::Many(Arc::new(list.iter().cloned().collect()));
+            *fields = Fields::Tree(Arc::new(list.iter().cloned().collect()));
         }
         match fields {
-            Fields::Few(list) => {
-                let known = position(list, &name);
-                let at = known.unwrap_or_else(|| {
-                    // From the end: fields mostly come in their order.
-                    let at = list.iter().rposition(|(earlier, _)| earlier.bytes().lt(name.bytes())).map_or(0, |before| before + 1);
-                    list.insert(at, (name, Value::Null));
-                    at
+            Fields::List(list) => {
+                let existing = position(list, &name);
+                let index = existing.unwrap_or_else(|| {
+                    // Search from the end, since keys usually arrive in order.
+                    let index = list.iter().rposition(|(earlier, _)| earlier.bytes().lt(name.bytes())).map_or(0, |before| before + 1);
+                    list.insert(index, (name, Value::Null));
+                    index
                 });
-                (&mut list.make_mut()[at].1, known.is_none())
+                (&mut list.make_mut()[index].1, existing.is_none())
             }
-            Fields::Many(tree) => {
+            Fields::Tree(tree) => {
                 let is_new = !tree.contains_key(&name);
                 (Arc::make_mut(tree).entry(name).or_default(), is_new)
             }
         }
     }
 
+    /// Removes a field and returns its value.
     pub fn remove(&mut self, name: &str) -> Option<Value> {
         match &mut self.0 {
-            Fields::Few(list) => position(list, name).map(|at| list.remove(at).1),
-            Fields::Many(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name),
+            Fields::List(list) => position(list, name).map(|index| list.remove(index).1),
+            Fields::Tree(tree) => tree.contains_key(name).then(|| Arc::make_mut(tree))?.remove(name),
         }
     }
 
-    /// `keep` sees the fields in their order.
+    /// Keeps the fields for which `keep` returns true, visiting them in key order.
     pub fn retain(&mut self, mut keep: impl FnMut(&Text, &mut Value) -> bool) {
         match &mut self.0 {
-            Fields::Few(list) => list.retain(|(name, value)| keep(name, value)),
-            Fields::Many(tree) => Arc::make_mut(tree).retain(keep),
+            Fields::List(list) => list.retain(|(name, value)| keep(name, value)),
+            Fields::Tree(tree) => Arc::make_mut(tree).retain(keep),
         }
     }
 
+    /// Iterates over the fields in key order.
     #[inline]
     pub fn iter(&self) -> Iter<'_> {
         Iter(match &self.0 {
-            Fields::Few(list) => Left(list.iter()),
-            Fields::Many(tree) => Right(tree.iter()),
+            Fields::List(list) => Left(list.iter()),
+            Fields::Tree(tree) => Right(tree.iter()),
         })
     }
 
+    /// Unshares the map and iterates mutably over its fields.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&Text, &mut Value)> {
         match &mut self.0 {
-            Fields::Few(list) => Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value))),
-            Fields::Many(tree) => Right(Arc::make_mut(tree).iter_mut()),
+            Fields::List(list) => Left(list.make_mut().iter_mut().map(|(name, value)| (&*name, value))),
+            Fields::Tree(tree) => Right(Arc::make_mut(tree).iter_mut()),
         }
     }
 
+    /// Iterates over the keys in order.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Text> + Clone {
         self.iter().map(|(name, _)| name)
     }
 
+    /// Iterates over the values in key order.
     pub fn values(&self) -> impl ExactSizeIterator<Item = &Value> {
         self.iter().map(|(_, value)| value)
     }
 
+    /// Unshares the map and iterates mutably over its values.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Value> {
         self.iter_mut().map(|(_, value)| value)
     }
@@ -174,12 +187,13 @@ impl Map {
 
 #[inline]
 fn position(list: &[(Text, Value)], name: &str) -> Option<usize> {
-    list.iter().position(|(known, _)| is_same(known.as_bytes(), name.as_bytes()))
+    list.iter().position(|(existing, _)| keys_equal(existing.as_bytes(), name.as_bytes()))
 }
 
-/// As `==`. Most names are two words at most, which are compared sooner than the C library is called.
+/// Equivalent to `==`, but avoids calling `memcmp` for typical keys, which fit in two machine
+/// words.
 #[inline]
-fn is_same(one: &[u8], other: &[u8]) -> bool {
+fn keys_equal(one: &[u8], other: &[u8]) -> bool {
     fn by_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
         one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
     }
@@ -191,7 +205,7 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
         }
 }
 
-/// Names with their values.
+/// An iterator over a map's fields.
 #[derive(Clone)]
 pub struct Iter<'a>(Either<std::slice::Iter<'a, (Text, Value)>, std::collections::btree_map::Iter<'a, Text, Value>>);
 
@@ -230,13 +244,13 @@ impl IntoIterator for Map {
 
     fn into_iter(self) -> Self::IntoIter {
         match self.0 {
-            Fields::Few(mut list) => Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter()),
-            Fields::Many(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
+            Fields::List(mut list) => Left(Vec::from_iter(list.make_mut().iter_mut().map(mem::take)).into_iter()),
+            Fields::Tree(tree) => Right(Arc::unwrap_or_clone(tree).into_iter()),
         }
     }
 }
 
-/// Of equal names the last one counts.
+/// For duplicate keys, the last value wins.
 impl<N: Into<Text>> Extend<(N, Value)> for Map {
     fn extend<I: IntoIterator<Item = (N, Value)>>(&mut self, fields: I) {
         for (name, value) in fields {
@@ -251,7 +265,7 @@ impl<N: Into<Text>> FromIterator<(N, Value)> for Map {
     }
 }
 
-/// Null for a field that is missing.
+/// Returns null for a missing field.
 impl Index<&str> for Map {
     type Output = Value;
 
@@ -279,14 +293,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_differ_by_any_one_byte() {
+    fn key_comparison_checks_every_byte() {
         for length in 0..40 {
             let name = vec![b'a'; length];
-            assert!(is_same(&name, &name) && !is_same(&name, &[&name[..], b"a"].concat()), "{length}");
-            for at in 0..length {
+            assert!(keys_equal(&name, &name) && !keys_equal(&name, &[&name[..], b"a"].concat()), "{length}");
+            for index in 0..length {
                 let mut other = name.clone();
-                other[at] = b'b';
-                assert!(!is_same(&name, &other), "{at} of {length}");
+                other[index] = b'b';
+                assert!(!keys_equal(&name, &other), "{index} of {length}");
             }
         }
     }

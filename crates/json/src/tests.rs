@@ -1,4 +1,4 @@
-//! Values do what those of `serde_json` do, and no copy shows what is done to another.
+//! Tests that values behave like `serde_json`'s and that clones are isolated.
 #![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
@@ -6,7 +6,8 @@ use serde_json::Value as Model;
 
 use crate::{Map, Projection, Value, fields_of, from_slice_strict, from_value, json, to_value};
 
-/// Few enough to meet again, more than a list holds; with and without an allocation.
+/// Generates inline and heap-allocated keys: few enough to collide, but more than the list
+/// representation holds.
 fn name() -> impl Strategy<Value = String> {
     (0..70_usize).prop_map(|number| format!("{}{}{number}", "a".repeat(number % 2), "é".repeat(number % 16)))
 }
@@ -29,14 +30,14 @@ fn model() -> impl Strategy<Value = Model> {
     })
 }
 
-/// Mostly no JSON any more, but close to it.
+/// Generates slightly corrupted, usually invalid JSON.
 fn damaged() -> impl Strategy<Value = String> {
     let edit = (any::<prop::sample::Index>(), 0..3_usize, r#"[ \n\t"\[\]\\{},:01.eu+é-]{0,2}"#);
     (model(), prop::collection::vec(edit, 1..3)).prop_map(|(model, edits)| {
         let mut text = Vec::from_iter(model.to_string().chars());
-        for (place, removed, added) in edits {
-            let at = place.index(text.len() + 1);
-            text.splice(at..text.len().min(at + removed), added.chars());
+        for (position, removed, added) in edits {
+            let index = position.index(text.len() + 1);
+            text.splice(index..text.len().min(index + removed), added.chars());
         }
         text.into_iter().collect()
     })
@@ -63,7 +64,7 @@ proptest! {
     }
 
     #[test]
-    fn every_way_in_and_out_agrees(model in model()) {
+    fn conversions_match_serde_json(model in model()) {
         let value = Value::from(model.clone());
         prop_assert_eq!(value.to_string(), model.to_string());
         prop_assert_eq!(format!("{value:#}"), format!("{model:#}"));
@@ -72,7 +73,7 @@ proptest! {
     }
 
     #[test]
-    fn changes_agree_and_leave_copies_alone(changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)) {
+    fn mutations_match_serde_json_and_preserve_clones(changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)) {
         let (mut map, mut model) = (Map::new(), serde_json::Map::new());
         let mut copies = Vec::new();
         for (change, name, number) in changes {
@@ -80,7 +81,7 @@ proptest! {
             match change {
                 0 => prop_assert_eq!(map.remove(&name), model.remove(&name).map(Value::from)),
                 1 => {
-                    map.retain(|known, _| *known != name);
+                    map.retain(|key, _| *key != name);
                     model.remove(&name);
                 }
                 2 => prop_assert_eq!(map.get_mut(&name).map(Value::take), model.get_mut(&name).map(|value| value.take().into())),
@@ -104,7 +105,7 @@ proptest! {
 }
 
 #[test]
-fn a_copy_shares_what_was_not_changed() {
+fn clone_shares_unchanged_subtrees() {
     let old = json!({"spec": {"a": 1}, "status": {"b": 2}});
     let mut new = old.clone();
     new["status"]["b"] = 3.into();
@@ -148,7 +149,7 @@ fn strict_parsing_rejects_duplicates_and_invalid_json() {
 #[test]
 fn projections() {
     use Projection::{All, AllBut, Nothing, Only};
-    const WANTED: Projection = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
+    const PROJECTION: Projection = AllBut(&[("a", Nothing), ("b", Only(&[("c", All)]))]);
     let rows = [
         (r#"{"a":{"x":["}\"]"]},"z":{"a":1}}"#, Some(r#"{"z":{"a":1}}"#)),
         (r#"{"b":[{"c":[1],"d":2},{"d":3},null,[{"d":4}]],"a":1}"#, Some(r#"{"b":[{"c":[1]},{},null,[{}]]}"#)),
@@ -163,6 +164,6 @@ fn projections() {
         (r#"{"a":1},"more":{}"#, None),
     ];
     for (text, projection) in rows {
-        assert_eq!(WANTED.apply(text).as_deref(), projection, "{text}");
+        assert_eq!(PROJECTION.apply(text).as_deref(), projection, "{text}");
     }
 }

@@ -1,11 +1,12 @@
-//! A JSON value and the ways into it.
+//! The JSON value type, with access by field name, array index or JSON pointer.
 //!
-//! In: names, indexes, pointers. Out: what is there. Never: a panic when something is read that is not there.
+//! Reading a missing element yields `None` or null instead of panicking.
 
 use std::ops::{Index, IndexMut};
 
 use crate::{Map, Number, Text};
 
+/// Any JSON value.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub enum Value {
     #[default]
@@ -18,15 +19,17 @@ pub enum Value {
 }
 
 impl Value {
+    /// Returns the object field or array element that `step` selects.
     pub fn get(&self, step: impl Step) -> Option<&Value> {
-        step.of(self)
+        step.lookup(self)
     }
 
+    /// Mutable version of [`Self::get`].
     pub fn get_mut(&mut self, step: impl Step) -> Option<&mut Value> {
-        step.of_mut(self)
+        step.lookup_mut(self)
     }
 
-    /// What a JSON pointer (RFC 6901) names.
+    /// Looks up a value by JSON pointer (RFC 6901).
     pub fn pointer(&self, pointer: &str) -> Option<&Value> {
         tokens(pointer)?.try_fold(self, |value, token| match value {
             Value::Array(list) => list.get(token.parse::<usize>().ok()?),
@@ -34,6 +37,7 @@ impl Value {
         })
     }
 
+    /// Mutable version of [`Self::pointer`].
     pub fn pointer_mut(&mut self, pointer: &str) -> Option<&mut Value> {
         tokens(pointer)?.try_fold(self, |value, token| match value {
             Value::Array(list) => list.get_mut(token.parse::<usize>().ok()?),
@@ -41,7 +45,7 @@ impl Value {
         })
     }
 
-    /// Leaves null.
+    /// Takes the value, leaving null in its place.
     #[inline]
     pub fn take(&mut self) -> Value {
         std::mem::take(self)
@@ -49,7 +53,7 @@ impl Value {
 
     #[inline]
     pub fn as_bool(&self) -> Option<bool> {
-        if let Value::Bool(truth) = self { Some(*truth) } else { None }
+        if let Value::Bool(value) = self { Some(*value) } else { None }
     }
 
     #[inline]
@@ -115,45 +119,46 @@ impl Value {
 
 fn tokens(pointer: &str) -> Option<impl Iterator<Item = Text>> {
     let mut parts = pointer.split('/');
-    let plain = |part: &str| if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() };
-    (parts.next() == Some("")).then(|| parts.map(plain))
+    let unescape = |part: &str| if part.contains('~') { part.replace("~1", "/").replace("~0", "~").into() } else { part.into() };
+    (parts.next() == Some("")).then(|| parts.map(unescape))
 }
 
-/// One step into a value: the name of a field, or an index of a list.
+/// An index into a [`Value`]: a field name or an array index.
 pub trait Step {
-    fn of<'v>(&self, value: &'v Value) -> Option<&'v Value>;
+    fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value>;
 
-    fn of_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
+    fn lookup_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
 
-    /// For `value[step] = …`: null becomes an object, and a missing field is made. None: there is no such place.
-    fn made<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
+    /// Implements `value[step] = …`: null becomes an object and a missing field is inserted.
+    /// Returns `None` if `value` has the wrong type or the index is out of bounds.
+    fn lookup_or_insert<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
 }
 
 impl Step for usize {
-    fn of<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+    fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         value.as_array()?.get(*self)
     }
 
-    fn of_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+    fn lookup_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
         value.as_array_mut()?.get_mut(*self)
     }
 
-    fn made<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
-        self.of_mut(value)
+    fn lookup_or_insert<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+        self.lookup_mut(value)
     }
 }
 
 impl Step for str {
     #[inline]
-    fn of<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+    fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         value.as_object()?.get(self)
     }
 
-    fn of_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+    fn lookup_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
         value.as_object_mut()?.get_mut(self)
     }
 
-    fn made<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+    fn lookup_or_insert<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
         if value.is_null() {
             *value = Value::Object(Map::new());
         }
@@ -161,44 +166,45 @@ impl Step for str {
     }
 }
 
-/// The same step as what it dereferences to.
-macro_rules! dereferenced {
+/// Implements [`Step`] by forwarding to the dereferenced type.
+macro_rules! impl_step_by_deref {
     ($(impl$(<$inner:ident>)? for $step:ty;)*) => {$(
         impl$(<$inner: Step + ?Sized>)? Step for $step {
-            fn of<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-                (**self).of(value)
+            fn lookup<'v>(&self, value: &'v Value) -> Option<&'v Value> {
+                (**self).lookup(value)
             }
 
-            fn of_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
-                (**self).of_mut(value)
+            fn lookup_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+                (**self).lookup_mut(value)
             }
 
-            fn made<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
-                (**self).made(value)
+            fn lookup_or_insert<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value> {
+                (**self).lookup_or_insert(value)
             }
         }
     )*};
 }
 
-dereferenced! {
+impl_step_by_deref! {
     impl for String;
     impl for Text;
     impl<S> for &S;
 }
 
-/// Null for what is not there.
+/// Returns null for a missing element.
 impl<S: Step> Index<S> for Value {
     type Output = Value;
 
     fn index(&self, step: S) -> &Value {
-        step.of(self).unwrap_or(&Value::Null)
+        step.lookup(self).unwrap_or(&Value::Null)
     }
 }
 
-/// Panics for an index beyond a list, and for a name in what is neither an object nor null.
+/// Panics if an array index is out of bounds, or if a field name is used on a value that is neither
+/// an object nor null.
 impl<S: Step> IndexMut<S> for Value {
     #[track_caller]
     fn index_mut(&mut self, step: S) -> &mut Value {
-        step.made(self).expect("who writes into a value knows its shape")
+        step.lookup_or_insert(self).expect("cannot index into JSON value: wrong type or index out of bounds")
     }
 }

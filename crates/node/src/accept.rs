@@ -1,7 +1,7 @@
-//! Takes connections, also after one that could not be taken.
+//! Accepts TCP connections, retrying on errors.
 //!
-//! In: a listener. Out: its next connection. Never: the next try at once: file descriptors have run out, as a rule, and some have to be
-//! given back first.
+//! Retries are delayed because the usual cause is file descriptor exhaustion, which takes time to
+//! clear.
 
 use std::future::Future;
 use std::io;
@@ -11,17 +11,17 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::ACCEPT_RETRY;
 
-/// `what` is waited for, for the log.
-pub async fn next(listener: &TcpListener, what: &str) -> (TcpStream, SocketAddr) {
-    until_taken(what, || listener.accept()).await
+/// Accepts the next connection. `description` names the kind of connection in log messages.
+pub async fn next(listener: &TcpListener, description: &str) -> (TcpStream, SocketAddr) {
+    accept_with_retry(description, || listener.accept()).await
 }
 
-async fn until_taken<T, F: Future<Output = io::Result<T>>>(what: &str, accept: impl Fn() -> F) -> T {
+async fn accept_with_retry<T, F: Future<Output = io::Result<T>>>(description: &str, accept: impl Fn() -> F) -> T {
     loop {
         match accept().await {
-            Ok(taken) => return taken,
+            Ok(connection) => return connection,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept {what}");
+                tracing::warn!(%error, "failed to accept {description}");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -37,14 +37,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_failure_is_followed_by_a_pause() {
-        let (began, tries) = (Instant::now(), Cell::new(0));
+    async fn sleeps_after_each_failure() {
+        let (start, attempts) = (Instant::now(), Cell::new(0));
         let accept = || {
-            tries.set(tries.get() + 1);
-            std::future::ready(if tries.get() < 3 { Err(io::Error::from_raw_os_error(libc::EMFILE)) } else { Ok("taken") })
+            attempts.set(attempts.get() + 1);
+            std::future::ready(if attempts.get() < 3 { Err(io::Error::from_raw_os_error(libc::EMFILE)) } else { Ok("taken") })
         };
-        assert_eq!(until_taken("a connection", accept).await, "taken");
-        assert!(began.elapsed() >= 2 * ACCEPT_RETRY);
-        assert_eq!(tries.get(), 3);
+        assert_eq!(accept_with_retry("a connection", accept).await, "taken");
+        assert!(start.elapsed() >= 2 * ACCEPT_RETRY);
+        assert_eq!(attempts.get(), 3);
     }
 }

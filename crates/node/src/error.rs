@@ -1,20 +1,18 @@
-//! Why a node agent does not run.
-//!
-//! In: what the machine says when the agent starts, or its Node later. Out: one line.
-//! Never: an error of a single Pod (its status tells that).
+//! Fatal errors of the node agent. Errors that affect one Pod are reported in its status instead.
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
+/// An error that stops the node agent or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("create {}: {source}", path.display())]
+    #[error("failed to create {}: {source}", path.display())]
     Directory { path: PathBuf, source: io::Error },
-    #[error("listen on {place} for the API server's calls: {source} (choose with --node-ip and --port)")]
-    Listen { place: SocketAddr, source: io::Error },
+    #[error("failed to listen on {listen_address} for API server requests: {source} (set the address with --node-ip and --port)")]
+    Listen { listen_address: SocketAddr, source: io::Error },
     #[error(
-        "another agent has become node {0} while this one was silent, so its containers here were ended: give one of them another --node-name"
+        "another agent registered as node {0} while this one was unreachable, so the local containers were stopped; give one of the agents a different --node-name"
     )]
     Superseded(String),
-    #[error("cannot read the record of containers: {0}")]
+    #[error("failed to read container state: {0}")]
     Containers(#[from] piecework_runtime::Error),
 }

@@ -1,9 +1,7 @@
-//! Spans of time as upstream's messages spell them: `523ms`, `1.5s`, `1m20s`, `5m0s`.
-//!
-//! In: milliseconds. Out: a text. Never: anything finer.
+//! Formats durations like Go does in upstream's messages: `523ms`, `1.5s`, `1m20s`, `5m0s`.
 
-/// The largest units first; below a minute and above a second with a fraction.
-pub fn spell(millis: i64) -> String {
+/// Formats a duration given in milliseconds.
+pub fn format_millis(millis: i64) -> String {
     match millis {
         0 => "0s".to_owned(),
         1..1000 => format!("{millis}ms"),
@@ -25,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans() {
+    fn formats_like_go() {
         let cases = [
             (0, "0s"),
             (7, "7ms"),
@@ -37,8 +35,8 @@ mod tests {
             (300_000, "5m0s"),
             (3_600_050, "1h0m0.05s"),
         ];
-        for (millis, wanted) in cases {
-            assert_eq!(spell(millis), wanted);
+        for (millis, expected) in cases {
+            assert_eq!(format_millis(millis), expected);
         }
     }
 }

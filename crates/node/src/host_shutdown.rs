@@ -21,7 +21,7 @@ use crate::images::stop_signal;
 use crate::pod::attempt::AttemptState;
 use crate::pod::observed::Observation;
 use crate::pod::record::Record;
-use crate::pod::recovery::join;
+use crate::pod::recovery::recover;
 use crate::records;
 
 /// The longest shutdown grace period; keeps the deadline from overflowing.
@@ -48,7 +48,7 @@ impl HostShutdown {
     }
 
     /// Waits for the shutdown to begin and returns its deadline.
-    pub(crate) async fn begun(&self) -> Instant {
+    pub(crate) async fn wait(&self) -> Instant {
         let mut changes = self.0.subscribe();
         loop {
             if let Some(deadline) = self.deadline() {
@@ -78,10 +78,10 @@ pub async fn stop_remaining(
     let saved = &records::load_all(paths.records()).await;
     let pods = runtime.list().await?.into_iter().map(|sandbox| async move {
         let record = saved.get(&sandbox.id).cloned().unwrap_or_default();
-        let mut observed = join(None, Some(&sandbox), &record, now);
+        let mut observed = recover(None, Some(&sandbox), &record, now);
         observed.apply(Observation::HostShutdown { grace: SignedDuration::ZERO });
-        if Record::of(&observed) != record {
-            records::save(paths, &sandbox.id, &Record::of(&observed)).await;
+        if Record::from_observed(&observed) != record {
+            records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
         }
         let running = sandbox.containers.into_values().filter(|container| matches!(container.state, ContainerState::Running { .. }));
         let mut exits: FuturesUnordered<_> = running.map(|container| stop_container(runtime, images, container, deadline)).collect();
@@ -89,7 +89,7 @@ pub async fn stop_remaining(
             match exit {
                 Ok(exit) => {
                     observed.apply(exit);
-                    records::save(paths, &sandbox.id, &Record::of(&observed)).await;
+                    records::save(paths, &sandbox.id, &Record::from_observed(&observed)).await;
                 }
                 Err(error) => tracing::warn!(uid = sandbox.id, %error, "cannot stop a container for the host shutdown"),
             }
@@ -106,7 +106,7 @@ async fn stop_container(
     deadline: Instant,
 ) -> Result<Observation, Error> {
     let ContainerStatus { id, name, attempt, image, image_id, .. } = container;
-    runtime.signal_container(&id, stop_signal::polite(images, None, Some(&image)).await).await?;
+    runtime.signal_container(&id, stop_signal::resolve(images, None, Some(&image)).await).await?;
     if timeout_at(deadline, runtime.wait_container(&id)).await.is_err() {
         runtime.signal_container(&id, stop_signal::SIGKILL).await?;
     }

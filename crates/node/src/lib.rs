@@ -84,18 +84,23 @@ pub use error::Error;
 pub use options::{Eviction, Housekeeping, Options};
 
 use context::Context;
-use host::info::Facts;
+use host::info::HostInfo;
 use host::paths::Paths;
 pub use images::Images;
 use network::prerequisites::Prerequisites;
 use network::state::Network;
 use node_status::heartbeat::Heartbeat;
-use node_status::node::Announcement;
+use node_status::node::NodeInfo;
 use registration::Registration;
-use volumes::tmpfs::Memory;
+use volumes::tmpfs::Tmpfs;
 
-/// Runs until `shutdown` resolves. Then it leaves containers running and only stops following them,
-/// unless `Options::host_shutdown` has begun.
+/// Runs the node agent until `shutdown` becomes `true`. Containers keep running afterwards, unless
+/// `Options::host_shutdown` has begun.
+///
+/// # Errors
+///
+/// Fails if the data directories cannot be created, the server port cannot be bound, the runtime
+/// cannot list its sandboxes, or another agent takes over the node name.
 pub async fn run(
     options: Options,
     client: kube::Client,
@@ -132,99 +137,99 @@ async fn run_agent(
     for directory in [paths.logs(), paths.all_volumes(), paths.records()] {
         std::fs::create_dir_all(&directory).map_err(|source| Error::Directory { path: directory, source })?;
     }
-    if let Err(error) = host::disk::spread(&paths.logs()) {
-        tracing::debug!(%error, "the directories of logs lie side by side");
+    if let Err(error) = host::disk::set_topdir_flag(&paths.logs()) {
+        tracing::debug!(%error, "failed to set the TOPDIR flag on the log directory");
     }
     let address = options.registration.address;
-    let place = SocketAddr::new(address, options.registration.port);
-    let (listener, bound) = server::bind(place).map_err(|source| Error::Listen { place, source })?;
-    let facts = Facts::read(&options.data_dir);
+    let listen_address = SocketAddr::new(address, options.registration.port);
+    let (listener, bound) = server::bind(listen_address).map_err(|source| Error::Listen { listen_address, source })?;
+    let host_info = HostInfo::read(&options.data_dir);
 
-    let of_this_node = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
-    let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), of_this_node);
+    let pod_selector = ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
+    let (mut informer, cache) = Informer::new(Api::<Pod>::all(client.clone()), pod_selector);
     informer.set_decoder(agent::pod_cache::decode);
     informer.set_transform(agent::pod_cache::reduce);
     let host_ports_changed = network::sync::watch_host_ports(&mut informer);
     let (changed, changes) = watch::channel(());
     informer.add_handler(move |_| changed.send_replace(()));
     let network = Network::new(Arc::clone(&runtime), options.node_name.clone(), options.cluster.clone(), cache.clone(), host_ports_changed);
-    let context = Arc::new(Context::new(&options, &facts, client.clone(), runtime, images, clock, network));
+    let context = Arc::new(Context::new(&options, &host_info, client.clone(), runtime, images, clock, network));
     let prerequisites = Prerequisites::new(&options, client.clone());
-    let kept_files = Arc::new(logs::Room::new(limits::LOG_FILES_KEPT));
-    let router = server::router(server::Logs { context: Arc::clone(&context), pods: cache.clone(), changes, kept_files });
+    let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
+    let router = server::router(server::ServerState { context: Arc::clone(&context), pods: cache.clone(), changes, retention_budget });
 
-    let (keeps_house, keeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
-    let image_collector = eviction::image_gc::Collector::default();
-    let mut keeper = eviction::monitor::Keeper::new(Arc::clone(&context), cache.clone(), keeping.eviction.clone(), &image_collector);
-    let obstacle = watch::Sender::new(None);
-    let heartbeat = heartbeat(&context, facts, options.registration, bound.port(), obstacle.subscribe());
+    let (housekeeping_enabled, housekeeping) = (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
+    let image_collector = eviction::image_gc::ImageGc::default();
+    let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(Arc::clone(&context), cache.clone(), housekeeping.eviction.clone(), &image_collector);
+    let not_ready_reason = watch::Sender::new(None);
+    let heartbeat = build_heartbeat(&context, host_info, options.registration, bound.port(), not_ready_reason.subscribe());
     let node = tokio::select! {
         biased;
         _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
         node = async {
-            node_status::name_claim::wait(&context.client, &heartbeat.announcement).await;
-            if keeps_house {
-                keeper.begin().await;
+            node_status::name_claim::wait(&context.client, &heartbeat.node_info).await;
+            if housekeeping_enabled {
+                eviction_monitor.initialize().await;
             }
-            prerequisites.report(&obstacle).await;
-            heartbeat.announce().await
+            prerequisites.report(&not_ready_reason).await;
+            heartbeat.register().await
         } => node,
     };
     if let Some(registered) = options.registered {
-        // Whoever does not wait any more does not mind.
+        // The receiver may have been dropped.
         let _ = registered.send(());
     }
     // Runs beside the heartbeat and the Pod workers: the prerequisites may take indefinitely.
     let networking = async {
-        prerequisites.wait(&obstacle).await;
+        prerequisites.wait(&not_ready_reason).await;
         let follow = async { network::sync::run(&context.network, client, join_networks(&context, &node, address).await).await };
-        let check = || async { context.runtime.obstacle().await.or_else(|| context.network.check_synced()) };
+        let check = || async { context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced()) };
         tokio::select! {
             biased;
             never = follow => never,
-            never = node_status::readiness::watch(check, obstacle), if keeps_house => never,
+            never = node_status::readiness::watch(check, not_ready_reason), if housekeeping_enabled => never,
         }
     };
 
-    let measured = eviction::usage::watch(Arc::clone(&context), cache.clone());
-    let collected = image_collector.watch(Arc::clone(&context), cache.clone(), keeping);
+    let storage_limits = eviction::usage::enforce_limits(Arc::clone(&context), cache.clone());
+    let image_gc = image_collector.run(Arc::clone(&context), cache.clone(), housekeeping);
     let agent = agent::run(Arc::clone(&context), informer, cache, shutdown);
     let result = tokio::select! {
         biased;
         result = agent => result,
         never = networking => match never {},
-        never = measured, if keeps_house => match never {},
-        never = collected, if keeps_house => match never {},
-        never = keeper.watch(), if keeps_house => match never {},
-        // Without a farewell: the Node is the other one's.
+        never = storage_limits, if housekeeping_enabled => match never {},
+        never = image_gc, if housekeeping_enabled => match never {},
+        never = eviction_monitor.run(), if housekeeping_enabled => match never {},
+        // Skip the final status update: the Node belongs to the other agent now.
         superseded = heartbeat.run(&node) => {
-            // So are its Pods: nobody would ever end what runs of them here.
+            // Its Pods do too, so nothing else would ever stop their local containers.
             if let Err(error) = drain(&*context.runtime).await {
-                tracing::warn!(%error, "containers of a node that is another agent's now are left");
+                tracing::warn!(%error, "failed to remove containers after another agent took over the node");
             }
             return Err(superseded);
         }
         never = server::serve(listener, options.tls, router, &context) => match never {},
     };
-    heartbeat.farewell(&node).await;
+    heartbeat.mark_not_ready(&node).await;
     result
 }
 
-/// What the node says of itself. `port`: where its server listens.
-fn heartbeat(
+/// Builds the node's heartbeat. `port` is the port of the agent's server.
+fn build_heartbeat(
     context: &Context,
-    facts: Facts,
+    host: HostInfo,
     registration: Registration,
     port: u16,
-    obstacle: watch::Receiver<Option<String>>,
+    not_ready_reason: watch::Receiver<Option<String>>,
 ) -> Heartbeat {
-    let identity = node_status::name_claim::identity(&registration.identity, &facts);
+    let identity = node_status::name_claim::identity(&registration.identity, &host);
     Heartbeat {
         client: context.client.clone(),
         clock: Arc::clone(&context.clock),
-        announcement: Announcement {
+        node_info: NodeInfo {
             name: context.facts.node_name.clone(),
-            facts,
+            host,
             max_pods: context.max_pods,
             port,
             runtime: context.runtime.version(),
@@ -235,38 +240,48 @@ fn heartbeat(
         },
         lease_seconds: registration.lease_seconds,
         pressures: context.pressures.subscribe(),
-        obstacle,
+        not_ready_reason,
         images: context.images.clone(),
         host_shutdown: context.host_shutdown.clone(),
     }
 }
 
-/// Settles which addresses the Pods here have among those of other machines. Out: this machine, if there can be others.
-async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Option<network::sync::Own> {
+/// Assigns this node's Pod CIDR. Returns the local node for route setup, or `None` if it cannot
+/// have peers.
+async fn join_networks(context: &Context, node: &Node, address: IpAddr) -> Option<network::sync::LocalNode> {
     // A node on loopback has no neighbours, so it needs no routes.
     let cluster = context.network.cluster.as_ref().filter(|_| !address.is_loopback())?;
-    if let Err(why) = network::routes::settle(&context.client, &*context.runtime, cluster, node).await {
-        tracing::warn!("other machines do not reach the Pods here: {why}");
+    if let Err(error) = network::routes::assign_pod_cidr(&context.client, &*context.runtime, cluster, node).await {
+        tracing::warn!("Pods on this node are unreachable from other nodes: {error}");
     }
-    Some(network::sync::Own { name: context.facts.node_name.clone(), address })
+    Some(network::sync::LocalNode { name: context.facts.node_name.clone(), address })
 }
 
-/// Removes the volumes of all Pods below the agent's data directory, those in memory too. For a process that leaves nothing behind; call it
-/// after `drain`.
+/// Removes all Pod volumes under the agent's data directory, including tmpfs volumes. Call it after
+/// [`drain`] to clean up completely.
+///
+/// # Errors
+///
+/// Fails if a volume cannot be unmounted or removed.
 pub fn remove_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
     let paths = Paths::new(data_dir.to_owned());
     for entry in std::fs::read_dir(paths.all_volumes()).into_iter().flatten() {
         volumes::setup::remove_all(&entry?.path())?;
     }
-    let memory = Memory::new(paths.memory(), true);
+    let memory = Tmpfs::new(paths.memory(), true);
     for entry in std::fs::read_dir(paths.memory()).into_iter().flatten() {
         memory.remove(&entry?.path())?;
     }
-    memory.close_empty()
+    memory.unmount_if_empty()
 }
 
-/// Removes every sandbox with all that runs in it, for a process that leaves nothing behind (`piecework run`). Call it after `run` has
-/// returned. The first error is reported after all others were tried.
+/// Removes every sandbox and its containers, as `piecework run` does on exit. Call it after [`run`]
+/// has returned.
+///
+/// # Errors
+///
+/// Fails if the sandboxes cannot be listed. Otherwise attempts every removal and returns the first
+/// error.
 pub async fn drain(runtime: &dyn Runtime) -> Result<(), piecework_runtime::Error> {
     let mut first_error = None;
     for sandbox in runtime.list().await? {

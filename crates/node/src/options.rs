@@ -8,42 +8,44 @@ use tokio::sync::oneshot;
 use crate::registration::Registration;
 use crate::{host_shutdown, limits, network, pressure};
 
-/// What one agent needs to know.
+/// Options for [`run`](crate::run).
 pub struct Options {
     pub node_name: String,
-    /// Pods' logs, volumes and the agent's own records live below it.
+    /// Directory for Pod logs, volumes and the agent's records.
     pub data_dir: PathBuf,
-    /// `None`: Pods are told nothing of the API server and of Services.
+    /// `None` disables Services, cluster DNS and API server access for Pods.
     pub cluster: Option<network::ClusterNetwork>,
-    /// For the server of logs and streams; it serves only clients whose certificate this accepts.
+    /// TLS configuration of the log and streaming server, including client certificate
+    /// verification.
     pub tls: rustls::ServerConfig,
     pub registration: Registration,
-    /// Told when the Node says where this agent is: logs and streams work from then on.
+    /// Notified once the Node is registered. Logs and streams work from then on.
     pub registered: Option<oneshot::Sender<()>>,
-    /// How many Pods the node announces that it takes.
+    /// The node's Pod capacity.
     pub max_pods: u32,
-    /// `None`: the machine is not looked after, so Pods may fill its disks.
+    /// `None` disables eviction and image garbage collection, so Pods may fill the disks.
     pub housekeeping: Option<Housekeeping>,
     /// Makes the agent terminate its Pods before it stops.
     pub host_shutdown: host_shutdown::HostShutdown,
 }
 
-/// What an agent does for its machine beside running Pods.
+/// Settings for host resource management.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Housekeeping {
-    /// Percent of the image store's disk in use from which images that nobody uses are removed, until `image_low_percent`.
+    /// Disk usage percentage at which image garbage collection starts.
     pub image_high_percent: u64,
+    /// Disk usage percentage at which image garbage collection stops.
     pub image_low_percent: u64,
-    /// Whether what Pods get from Secrets, ConfigMaps and as tokens is kept in memory; needs the right to mount.
+    /// Keep Secret, ConfigMap and token volumes on tmpfs. Requires permission to mount.
     pub files_in_memory: bool,
     pub eviction: Eviction,
 }
 
-/// When Pods have to leave because the machine runs out of something.
+/// Node-pressure eviction settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub thresholds: pressure::threshold::Thresholds,
-    /// How long a pressure is told after it was last seen.
+    /// How long a pressure condition persists after it was last observed.
     pub transition: Duration,
 }
 

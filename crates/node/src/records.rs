@@ -1,7 +1,7 @@
-//! The agent's own record of each Pod on disk (`pod::record`).
+//! Stores Pod records (`pod::record`) in `<data>/pods/<uid>.json`.
 //!
-//! In: records and uids. Out: files `<data>/pods/<uid>.json`. Never: a half-written file; a failure that stops a Pod (the worst is a hook
-//! or a signal given twice after a crash, or an eviction forgotten of which the API knows nothing either).
+//! Writes are atomic, and failures do not stop the Pod. At worst, a crash then repeats a hook or
+//! signal, or loses an eviction that was not yet reported.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,24 +20,24 @@ fn is_temporary(name: &str) -> bool {
     name.starts_with(".tmp") || name.ends_with(".draft")
 }
 
-/// Every record in the directory, by uid. To be called before any is saved: the drafts of an agent that was killed are removed.
+/// Loads all records by UID and removes leftover temporary files. Call it before saving any record.
 pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
     let mut records = BTreeMap::new();
-    for name in disk::names(directory.clone()).await {
+    for name in disk::list_names(directory.clone()).await {
         let path = directory.join(&name);
         if is_temporary(&name)
             && let Err(error) = remove(&path)
         {
-            tracing::warn!(name, %error, "cannot remove the draft of a record; the next start of the agent tries again");
+            tracing::warn!(name, %error, "failed to remove temporary record file; will retry at the next agent start");
         }
         let Some(uid) = name.strip_suffix(SUFFIX).map(str::to_owned) else { continue };
-        let read = disk::work(move || std::fs::read(path)).await;
+        let read = disk::run_blocking(move || std::fs::read(path)).await;
         match read.map(|bytes| bytes.map(|bytes| serde_json::from_slice(&bytes))) {
             Ok(Ok(Ok(record))) => {
                 records.insert(uid, record);
             }
             other => {
-                tracing::warn!(uid, ?other, "cannot read the record of a Pod");
+                tracing::warn!(uid, ?other, "failed to read Pod record");
                 records.insert(uid, Record::default());
             }
         }
@@ -45,30 +45,34 @@ pub async fn load_all(directory: PathBuf) -> BTreeMap<String, Record> {
     records
 }
 
-/// Writes one record, and tells whether it is on disk; an error is logged.
+/// Writes a record and returns `true` on success. Errors are logged.
 pub async fn save(paths: &Paths, uid: &str, record: &Record) -> bool {
     let path = paths.record(uid);
     let bytes = match serde_json::to_vec(record) {
         Ok(bytes) => bytes,
         Err(error) => {
-            tracing::error!(uid, %error, "cannot write the record of a Pod");
+            tracing::error!(uid, %error, "failed to serialize Pod record");
             return false;
         }
     };
     let durability = if record.needs_sync() { Durability::Synced } else { Durability::Unsynced };
-    let written = disk::work(move || {
+    let written = disk::run_blocking(move || {
         #[cfg(test)]
         tests::simulate_slow_disk(&path, &bytes);
         write_atomic(&path, &bytes, 0o644, durability)
     });
     let written = written.await.map_err(io::Error::other).and_then(|result| result);
     if let Err(error) = &written {
-        tracing::warn!(uid, %error, "cannot keep the record of a Pod");
+        tracing::warn!(uid, %error, "failed to write Pod record");
     }
     written.is_ok()
 }
 
-/// Removes one record, in the caller; one that isn't there is fine.
+/// Removes a record, blocking the calling thread.
+///
+/// # Errors
+///
+/// Returns any I/O error other than `NotFound`.
 pub fn remove(path: &Path) -> io::Result<()> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -91,12 +95,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_draft_is_no_record_and_does_not_stay() {
+    async fn load_all_removes_temporary_files() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::write(directory.path().join("kept.json"), serde_json::to_vec(&Record::default()).unwrap()).unwrap();
         std::fs::write(directory.path().join("cut-off.draft"), "").unwrap();
         std::fs::write(directory.path().join(".tmpAb12Cd"), "").unwrap();
         assert_eq!(load_all(directory.path().to_owned()).await.into_keys().collect::<Vec<_>>(), ["kept"]);
-        assert_eq!(disk::names(directory.path().to_owned()).await, ["kept.json"]);
+        assert_eq!(disk::list_names(directory.path().to_owned()).await, ["kept.json"]);
     }
 }

@@ -1,6 +1,4 @@
-//! How a machine presents itself to the cluster.
-//!
-//! In: what its administrator says. Out: plain values. Never: a look at the machine.
+//! Node registration settings.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,20 +10,21 @@ use crate::limits::LEASE_SECONDS;
 /// The agent's field manager and Event source. Clients filter on the kubelet's name.
 pub(crate) const COMPONENT: &str = "kubelet";
 
-/// What a Node says of itself beside what its machine is.
+/// The configurable properties of the Node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Registration {
-    /// Of this agent's data and no other's, in all its lives: two agents of one name would run every Pod twice. Empty: nobody else has the
-    /// name for sure.
+    /// A stable, unique ID of the agent's data directory, used to detect two agents with the same
+    /// node name. Empty disables the check.
     pub identity: String,
-    /// Where the API server reaches the agent, and other machines its Pods. On loopback the machine is alone.
+    /// The address at which the API server reaches the agent and other nodes reach its Pods. A
+    /// loopback address means a single-host cluster.
     pub address: IpAddr,
-    /// Of the agent's server; 0: a free one.
+    /// Port of the agent's server. 0 picks a free port.
     pub port: u16,
     pub labels: BTreeMap<String, String>,
-    /// Of a new Node; later ones are the administrator's.
+    /// Applied only when the Node is created.
     pub taints: Vec<Taint>,
-    /// How long the node may be silent until its Lease is old; it renews it four times as often.
+    /// Lease duration in seconds. The Lease is renewed four times per duration.
     pub lease_seconds: i32,
     /// Whether the cluster assigns `spec.podCIDR`, so that the agent must not choose one.
     pub wait_for_pod_cidr: bool,

@@ -1,22 +1,22 @@
-//! How long one decision of the Job controller takes (`cargo bench -p piecework-reconcile`): `job::reconcile` of a Job with many Pods of
-//! which some have just ended, on one core.
+//! Benchmarks `job::reconcile` on one core for a Job with many Pods, some of which just finished.
 //!
-//! In: nothing. Out: a table on stdout, `target/bench/reconcile.json`. Never: a verdict.
+//! Run it with `cargo bench -p piecework-reconcile`. It prints a table and writes
+//! `target/bench/reconcile.json`.
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::{fs, hint::black_box, sync::Arc, time::Instant};
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_reconcile::job::{Known, Plan, Stage, reconcile};
+use piecework_reconcile::job::{TrackedState, Plan, Stage, reconcile};
 use serde_json::{Value, json};
 
-/// The server's: where a Pod's parts lie decides most of what reading it costs.
+/// The server's allocator. Memory layout dominates the cost of reading Pods.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ROUNDS: usize = 30;
-/// Pods that have just ended, of every case; the rest runs.
+/// Number of just-finished Pods in every case. The rest are running.
 const CHANGED: usize = 500;
 const SIZES: [usize; 3] = [1_000, 10_000, 100_000];
 
@@ -24,15 +24,15 @@ fn main() {
     let mut rows = Vec::new();
     for (name, indexed) in [("fixed completions", false), ("Indexed", true)] {
         for pods in SIZES {
-            let (job, all) = (job(pods, indexed), pods_of(pods, indexed));
-            let known = Known::default();
+            let (job, all) = (job(pods, indexed), shuffled_pods(pods, indexed));
+            let state = TrackedState::default();
             let now = Timestamp::from_second(1_800_000_000).unwrap();
-            let plan = reconcile(&job, &all, &known, now);
-            assert_eq!(counted(&plan), CHANGED, "this measures something else");
+            let plan = reconcile(&job, &all, &state, now);
+            assert_eq!(count_finalized(&plan), CHANGED, "the plan must account for every finished Pod");
             let mut times: Vec<f64> = (0..ROUNDS)
                 .map(|_| {
                     let start = Instant::now();
-                    black_box(reconcile(black_box(&job), black_box(&all), &known, now));
+                    black_box(reconcile(black_box(&job), black_box(&all), &state, now));
                     start.elapsed().as_secs_f64() * 1000.0
                 })
                 .collect();
@@ -42,8 +42,8 @@ fn main() {
     }
     println!("| job::reconcile | median | min | p99 | per Pod |\n|---|---|---|---|---|");
     for (name, pods, times) in &rows {
-        let (median, last) = (times[times.len() / 2], times[(times.len() - 1) * 99 / 100]);
-        println!("| {name} | {median:.2} ms | {:.2} | {last:.2} | {:.0} ns |", times[0], median * 1e6 / *pods as f64);
+        let (median, p99) = (times[times.len() / 2], times[(times.len() - 1) * 99 / 100]);
+        println!("| {name} | {median:.2} ms | {:.2} | {p99:.2} | {:.0} ns |", times[0], median * 1e6 / *pods as f64);
     }
     let rows: Vec<Value> = rows.iter().map(|(name, _, times)| json!({"name": name, "unit": "ms", "values": times})).collect();
     // The benchmark runs in its crate's directory.
@@ -51,8 +51,8 @@ fn main() {
     fs::write("../../target/bench/reconcile.json", serde_json::to_string_pretty(&rows).unwrap()).unwrap();
 }
 
-/// Pods whose end the plan writes down.
-fn counted(plan: &Plan) -> usize {
+/// Counts the Pods whose finalizers the plan removes.
+fn count_finalized(plan: &Plan) -> usize {
     plan.stages.iter().map(|stage| if let Stage::RemoveFinalizers(pods) = stage { pods.len() } else { 0 }).sum()
 }
 
@@ -68,9 +68,9 @@ fn job(pods: usize, indexed: bool) -> Job {
     .unwrap()
 }
 
-/// In no order, as a cache of Pods gives them.
-fn pods_of(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
-    let mut pods = in_order(count, indexed);
+/// Builds the Pods in shuffled order, as an informer cache returns them.
+fn shuffled_pods(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
+    let mut pods = ordered_pods(count, indexed);
     let mut random: u64 = 20_261_125;
     for last in (1..pods.len()).rev() {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -79,11 +79,11 @@ fn pods_of(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
     pods
 }
 
-fn in_order(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
+fn ordered_pods(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
     (0..count)
         .map(|number| {
-            let ended = number % (count / CHANGED) == 0;
-            let state = if ended { json!({"terminated": {"exitCode": 0, "finishedAt": "2027-01-01T00:01:00Z"}}) } else { json!({"running": {}}) };
+            let finished = number % (count / CHANGED) == 0;
+            let state = if finished { json!({"terminated": {"exitCode": 0, "finishedAt": "2027-01-01T00:01:00Z"}}) } else { json!({"running": {}}) };
             let annotations = if indexed { json!({"batch.kubernetes.io/job-completion-index": number.to_string()}) } else { json!({}) };
             let pod = json!({
                 "metadata": {"name": format!("big-{number}"), "namespace": "default", "uid": format!("pod-{number:08}"), "resourceVersion": "9",
@@ -91,9 +91,9 @@ fn in_order(count: usize, indexed: bool) -> Vec<Arc<Pod>> {
                     "labels": {"batch.kubernetes.io/controller-uid": "job-uid", "batch.kubernetes.io/job-name": "big", "job-name": "big", "controller-uid": "job-uid"},
                     "ownerReferences": [{"apiVersion": "batch/v1", "kind": "Job", "name": "big", "uid": "job-uid", "controller": true}]},
                 "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}]},
-                "status": {"phase": if ended { "Succeeded" } else { "Running" },
-                    "conditions": [{"type": "Ready", "status": if ended { "False" } else { "True" }, "lastTransitionTime": "2027-01-01T00:00:30Z"}],
-                    "containerStatuses": [{"name": "c", "image": "i", "imageID": "", "ready": !ended, "restartCount": 0, "state": state}]}
+                "status": {"phase": if finished { "Succeeded" } else { "Running" },
+                    "conditions": [{"type": "Ready", "status": if finished { "False" } else { "True" }, "lastTransitionTime": "2027-01-01T00:00:30Z"}],
+                    "containerStatuses": [{"name": "c", "image": "i", "imageID": "", "ready": !finished, "restartCount": 0, "state": state}]}
             });
             Arc::new(serde_json::from_value(pod).unwrap())
         })

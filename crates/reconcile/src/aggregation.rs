@@ -1,7 +1,4 @@
-//! ClusterRoles that are the sum of others: which rules one should have.
-//!
-//! In: one ClusterRole and all of them. Out: its rules where they differ from what it has. Never: a rule of its own about labels (that is
-//! `api::rbac`).
+//! Computes the rules of aggregated ClusterRoles. Label matching is implemented in `api::rbac`.
 
 use std::sync::Arc;
 
@@ -9,7 +6,7 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use piecework_api::rbac::aggregated_rules;
 use piecework_json::Value;
 
-/// None: nothing to write.
+/// Returns the role's aggregated rules, or `None` if it is not aggregated or is up to date.
 pub fn changed_rules(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
     role.aggregation_rule.as_ref()?;
     let value = |role: &ClusterRole| piecework_codec::to_value(role).ok();

@@ -1,8 +1,6 @@
-//! Bootstrap tokens: expired ones go, and every other one that may sign signs the public description of the cluster (upstream's token
-//! cleaner and bootstrap signer).
-//!
-//! In: the Secrets of tokens, the ConfigMap `kube-public/cluster-info`, the time. Out: what to delete, which entries the ConfigMap is to
-//! have. Never: a Secret that is no token's touched; an entry of somebody else's.
+//! Deletes expired bootstrap tokens and signs `kube-public/cluster-info` with the valid ones
+//! (upstream's token cleaner and bootstrap signer). Other Secrets and ConfigMap entries are left
+//! alone.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -11,30 +9,32 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::ownership::ObjectRef;
 
+/// The changes to make to token Secrets and `cluster-info`.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
     pub delete: Vec<ObjectRef>,
-    /// Entries of the ConfigMap to set, or to remove (None); none when all is as it should be.
+    /// ConfigMap entries to set, or to remove if `None`. Empty when up to date.
     pub entries: BTreeMap<String, Option<String>>,
-    /// The next token ends then.
-    pub again: Option<Timestamp>,
+    /// When the next token expires.
+    pub requeue_at: Option<Timestamp>,
 }
 
-/// `secrets`: those whose names are tokens'.
+/// Plans deletions and signatures. `secrets` are the Secrets with bootstrap token names, and `info`
+/// is `cluster-info`.
 pub fn reconcile(secrets: &[Arc<Secret>], info: Option<&ConfigMap>, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let mut signatures: BTreeMap<String, String> = BTreeMap::new();
     let data = info.and_then(|info| info.data.as_ref());
     let kubeconfig = data.and_then(|data| data.get(KUBECONFIG));
     for secret in secrets.iter().filter(|secret| secret.metadata.deletion_timestamp.is_none()) {
-        let Some(token) = piecework_codec::to_value(&**secret).ok().and_then(|secret| BootstrapToken::of_secret(&secret).ok()) else {
+        let Some(token) = piecework_codec::to_value(&**secret).ok().and_then(|secret| BootstrapToken::from_secret(&secret).ok()) else {
             continue;
         };
-        if token.expired(now) {
-            plan.delete.push(ObjectRef::of(&secret.metadata));
+        if token.is_expired(now) {
+            plan.delete.push(ObjectRef::from_meta(&secret.metadata));
             continue;
         }
-        plan.again = plan.again.into_iter().chain(token.expires).min();
+        plan.requeue_at = plan.requeue_at.into_iter().chain(token.expires).min();
         if let Some(kubeconfig) = kubeconfig.filter(|_| token.signs) {
             signatures.insert(format!("{SIGNATURE_PREFIX}{}", token.token.id), token.token.sign(kubeconfig));
         }
@@ -42,7 +42,7 @@ pub fn reconcile(secrets: &[Arc<Secret>], info: Option<&ConfigMap>, now: Timesta
     for (name, value) in data.into_iter().flatten().filter(|(name, _)| name.starts_with(SIGNATURE_PREFIX)) {
         match signatures.get(name) {
             None => drop(plan.entries.insert(name.clone(), None)),
-            Some(wanted) if wanted == value => drop(signatures.remove(name)),
+            Some(desired) if desired == value => drop(signatures.remove(name)),
             Some(_) => {}
         }
     }
@@ -61,15 +61,15 @@ mod tests {
 
     fn secret(id: &str, expires: Option<&str>) -> Arc<Secret> {
         let token = Token::parse(&format!("{id}.0123456789abcdef")).unwrap();
-        let made = bootstrap_token::secret(&token, expires.map(|time| time.parse().unwrap()), &[], "");
-        let mut secret: Secret = piecework_codec::from_value(&made).unwrap();
+        let manifest = bootstrap_token::build_secret(&token, expires.map(|time| time.parse().unwrap()), &[], "");
+        let mut secret: Secret = piecework_codec::from_value(&manifest).unwrap();
         let data = secret.string_data.take().unwrap();
         secret.data = Some(data.into_iter().map(|(name, value)| (name, ByteString(value.into_bytes()))).collect());
         Arc::new(secret)
     }
 
     #[test]
-    fn tokens_sign_until_they_end() {
+    fn signs_with_valid_tokens_and_deletes_expired() {
         let info = |entries: &[(&str, &str)]| ConfigMap {
             data: Some(entries.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()),
             ..ConfigMap::default()
@@ -80,10 +80,10 @@ mod tests {
         let before = info(&[(KUBECONFIG, "k"), ("jws-kubeconfig-cccccc", "x"), ("other", "y")]);
         let plan = reconcile(&secrets, Some(&before), now);
         assert_eq!(plan.delete.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>(), ["bootstrap-token-cccccc"]);
-        assert_eq!(plan.again, Some("2026-01-02T00:00:00Z".parse().unwrap()));
+        assert_eq!(plan.requeue_at, Some("2026-01-02T00:00:00Z".parse().unwrap()));
         let names: Vec<(&str, bool)> = plan.entries.iter().map(|(name, value)| (name.as_str(), value.is_some())).collect();
         assert_eq!(names, [("jws-kubeconfig-aaaaaa", true), ("jws-kubeconfig-bbbbbb", true), ("jws-kubeconfig-cccccc", false)]);
-        // What was written is left alone.
+        // Reconciling again changes nothing.
         let mut after = before.clone();
         for (name, value) in plan.entries {
             match value {

@@ -1,8 +1,5 @@
-//! The life of certificate requests: which are approved without a person, what is signed, when they go (upstream's approver, signer and
-//! cleaner).
-//!
-//! In: a request, the nodes, the time. Out: a decision. Never: a right (whoever applies the decision asks the API server for that); a
-//! signature.
+//! Decides which CertificateSigningRequests to auto-approve, sign and delete (upstream's approver,
+//! signer and cleaner). The caller performs the authorization check and the signing.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
@@ -11,36 +8,36 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     certificates::{
-        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request, RequestError, not_node_client, not_node_serving,
+        API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Names, Request, RequestError, node_client_violation, node_serving_violation,
     },
     cluster_ip,
 };
 use std::{net::IpAddr, sync::Arc};
 
-/// An issued, denied or failed request is kept for so long.
-pub const KEEP_DECIDED: SignedDuration = SignedDuration::from_hours(1);
-/// One that nobody has decided, or that was approved and nobody has signed.
-pub const KEEP_PENDING: SignedDuration = SignedDuration::from_hours(24);
+/// Retention of issued, denied and failed requests.
+pub const DECIDED_RETENTION: SignedDuration = SignedDuration::from_hours(1);
+/// Retention of pending requests and of approved but unsigned ones.
+pub const PENDING_RETENTION: SignedDuration = SignedDuration::from_hours(24);
 
-/// A request that may be approved, if whoever sent it may create one of these subresources.
+/// A request that can be auto-approved if its requester may create one of `subresources`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Approval {
-    /// Of `certificatesigningrequests`, most special first.
-    pub rights: &'static [&'static str],
+    /// Subresources of `certificatesigningrequests`, most specific first.
+    pub subresources: &'static [&'static str],
     pub message: &'static str,
 }
 
-/// What a signer does with a request.
+/// The signer's decision for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Signature {
-    /// Nothing: not approved, decided already, or of another signer.
+pub enum SigningDecision {
+    /// No action: the request is unapproved, already handled, or for another signer.
     None,
     Sign {
         request: Request,
         usages: Vec<String>,
         seconds: Option<i64>,
     },
-    /// Condition `Failed` with this reason and message.
+    /// Add a `Failed` condition with this reason and message.
     Fail {
         reason: &'static str,
         message: String,
@@ -51,126 +48,131 @@ fn condition<'a>(request: &'a CertificateSigningRequest, kind: &str) -> Option<&
     request.status.as_ref()?.conditions.iter().flatten().find(|condition| condition.type_ == kind)
 }
 
-fn issued(request: &CertificateSigningRequest) -> bool {
+fn is_issued(request: &CertificateSigningRequest) -> bool {
     request.status.as_ref().and_then(|status| status.certificate.as_ref()).is_some_and(|certificate| !certificate.0.is_empty())
 }
 
-fn parsed(request: &CertificateSigningRequest) -> Result<Request, RequestError> {
+fn parse_request(request: &CertificateSigningRequest) -> Result<Request, RequestError> {
     Request::parse(&String::from_utf8_lossy(&request.spec.request.0))
 }
 
-/// Whether a request is one that machines send by themselves. `reserved`: names and addresses of API servers, which no node gets.
+/// Recognizes node client and serving requests that qualify for auto-approval. `reserved` lists the
+/// API servers' names and addresses, which no node may claim.
 pub fn recognise(request: &CertificateSigningRequest, nodes: &[Arc<Node>], reserved: &[String]) -> Option<Approval> {
-    if issued(request) || ["Approved", "Denied", "Failed"].iter().any(|kind| condition(request, kind).is_some()) {
+    if is_issued(request) || ["Approved", "Denied", "Failed"].iter().any(|kind| condition(request, kind).is_some()) {
         return None;
     }
     let spec = &request.spec;
     let usages = spec.usages.as_deref().unwrap_or_default();
-    let names = parsed(request).ok()?.names;
-    let own = spec.username.as_deref() == Some(names.user.as_str());
+    let names = parse_request(request).ok()?.names;
+    let is_self = spec.username.as_deref() == Some(names.user.as_str());
     match spec.signer_name.as_str() {
-        NODE_CLIENT if not_node_client(&names, usages).is_none() => Some(match own {
+        NODE_CLIENT if node_client_violation(&names, usages).is_none() => Some(match is_self {
             true => Approval {
-                rights: &["selfnodeclient", "nodeclient"],
+                subresources: &["selfnodeclient", "nodeclient"],
                 message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
             },
-            false => Approval { rights: &["nodeclient"], message: "Auto approving kubelet client certificate after SubjectAccessReview." },
+            false => Approval { subresources: &["nodeclient"], message: "Auto approving kubelet client certificate after SubjectAccessReview." },
         }),
-        NODE_SERVING if own && not_node_serving(&names, usages).is_none() && are_its_own(&names, nodes, reserved) => Some(Approval {
-            rights: &["selfnodeserver"],
+        NODE_SERVING if is_self && node_serving_violation(&names, usages).is_none() && names_belong_to_node(&names, nodes, reserved) => Some(Approval {
+            subresources: &["selfnodeserver"],
             message: "Auto approving self kubelet serving certificate, whose names are those of its Node, after SubjectAccessReview.",
         }),
         _ => None,
     }
 }
 
-/// Kind and text of each address that a Node has.
+/// Returns the type and value of each of the Node's addresses.
 fn addresses(node: &Node) -> impl Iterator<Item = (&str, &str)> {
     let all = node.status.as_ref().and_then(|status| status.addresses.as_ref());
     all.into_iter().flatten().map(|address| (address.type_.as_str(), address.address.as_str()))
 }
 
-/// An address has one form here, however it is written: `::ffff:10.0.0.7` is 10.0.0.7.
+/// Parses an IP address into canonical form, so that `::ffff:10.0.0.7` equals `10.0.0.7`.
 fn canonical(text: &str) -> Option<IpAddr> {
     text.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// A serving certificate lets its holder be taken for whoever has its names: they must be the node's name, which the API server has
-/// checked, or an address that its Node says and nobody else has. A node writes its own addresses: no name is believed for standing there.
-fn are_its_own(names: &Names, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
+/// Returns `true` if every SAN belongs to the requesting node, which prevents impersonation.
+///
+/// The only allowed DNS name is the node name, which the API server has verified. An IP must be in
+/// the Node's status and belong to no other node, API server or Service. DNS names in the status
+/// are not trusted, because the node writes it.
+fn names_belong_to_node(names: &Names, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
     let Some(name) = names.user.strip_prefix(NODE_USER_PREFIX) else { return false };
-    let is = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);
-    let Some(node) = nodes.iter().find(|node| is(node)) else { return false };
-    let others = nodes.iter().filter(|node| !is(node)).flat_map(|node| addresses(node)).map(|(_, text)| text);
-    let taken: Vec<IpAddr> = reserved.iter().map(String::as_str).chain(others).filter_map(canonical).collect();
-    let is_name = |wanted: &String| {
-        let of_service = wanted.ends_with(".svc") || wanted.ends_with(".svc.cluster.local");
-        wanted == name && !of_service && !reserved.iter().any(|text| text.eq_ignore_ascii_case(wanted))
+    let is_requester = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);
+    let Some(node) = nodes.iter().find(|node| is_requester(node)) else { return false };
+    let others = nodes.iter().filter(|node| !is_requester(node)).flat_map(|node| addresses(node)).map(|(_, text)| text);
+    let in_use: Vec<IpAddr> = reserved.iter().map(String::as_str).chain(others).filter_map(canonical).collect();
+    let is_name = |requested: &String| {
+        let is_service = requested.ends_with(".svc") || requested.ends_with(".svc.cluster.local");
+        requested == name && !is_service && !reserved.iter().any(|text| text.eq_ignore_ascii_case(requested))
     };
     let own: Vec<IpAddr> =
         addresses(node).filter(|(kind, _)| matches!(*kind, "InternalIP" | "ExternalIP")).filter_map(|(_, text)| canonical(text)).collect();
-    let is_address = |wanted: &IpAddr| {
-        let wanted = wanted.to_canonical();
-        let free = if wanted.is_loopback() {
-            // Nodes have it in common, and with an API server that only its own machine reaches.
+    let is_address = |requested: &IpAddr| {
+        let requested = requested.to_canonical();
+        let free = if requested.is_loopback() {
+            // Nodes may share loopback, unless it is reserved for an API server.
             !reserved.iter().filter_map(|text| canonical(text)).any(|address| address.is_loopback())
         } else {
-            !taken.contains(&wanted)
+            !in_use.contains(&requested)
         };
-        let of_service = matches!(wanted, IpAddr::V4(address) if cluster_ip::in_range(address));
-        own.contains(&wanted) && free && !of_service && !wanted.is_unspecified()
+        let is_service = matches!(requested, IpAddr::V4(address) if cluster_ip::in_range(address));
+        own.contains(&requested) && free && !is_service && !requested.is_unspecified()
     };
     names.dns.iter().all(is_name) && names.addresses.iter().all(is_address)
 }
 
-/// What this cluster's signers do with a request now. What a person approved is signed whatever the names are.
-pub fn sign(request: &CertificateSigningRequest) -> Signature {
+/// Decides whether to sign a request. Manually approved requests are signed without checking who
+/// owns the names.
+pub fn sign(request: &CertificateSigningRequest) -> SigningDecision {
     let decided = |kind| condition(request, kind).is_some();
-    if !decided("Approved") || decided("Denied") || decided("Failed") || issued(request) {
-        return Signature::None;
+    if !decided("Approved") || decided("Denied") || decided("Failed") || is_issued(request) {
+        return SigningDecision::None;
     }
     let spec = &request.spec;
     let signer = spec.signer_name.as_str();
     if ![API_CLIENT, NODE_CLIENT, NODE_SERVING, LEGACY].contains(&signer) {
-        return Signature::None;
+        return SigningDecision::None;
     }
     let usages = spec.usages.clone().unwrap_or_default();
-    let refused = |message: String| Signature::Fail { reason: "SignerValidationFailure", message };
-    let parsed = match parsed(request) {
+    let fail = |message: String| SigningDecision::Fail { reason: "SignerValidationFailure", message };
+    let parsed = match parse_request(request) {
         Ok(parsed) => parsed,
-        Err(error) => return refused(error.to_string()),
+        Err(error) => return fail(error.to_string()),
     };
-    let wrong = match signer {
-        NODE_CLIENT => not_node_client(&parsed.names, &usages),
-        NODE_SERVING => not_node_serving(&parsed.names, &usages),
-        API_CLIENT => not_client(&usages),
+    let violation = match signer {
+        NODE_CLIENT => node_client_violation(&parsed.names, &usages),
+        NODE_SERVING => node_serving_violation(&parsed.names, &usages),
+        API_CLIENT => check_client_usages(&usages),
         _ => None,
     };
-    match wrong {
-        Some(why) => refused(format!("invalid request for {signer}: {why}")),
-        None => Signature::Sign { request: parsed, usages, seconds: spec.expiration_seconds.map(i64::from) },
+    match violation {
+        Some(reason) => fail(format!("invalid request for {signer}: {reason}")),
+        None => SigningDecision::Sign { request: parsed, usages, seconds: spec.expiration_seconds.map(i64::from) },
     }
 }
 
-fn not_client(usages: &[String]) -> Option<&'static str> {
+fn check_client_usages(usages: &[String]) -> Option<&'static str> {
     let allowed = ["key encipherment", "digital signature", "client auth"];
-    let fine = usages.iter().all(|usage| allowed.contains(&usage.as_str())) && usages.iter().any(|usage| usage == "client auth");
-    (!fine).then_some("usages must be client auth, and may be digital signature and key encipherment")
+    let valid = usages.iter().all(|usage| allowed.contains(&usage.as_str())) && usages.iter().any(|usage| usage == "client auth");
+    (!valid).then_some("usages must be client auth, and may be digital signature and key encipherment")
 }
 
-/// When a request has done its service. None: not as far as it can be told.
+/// Returns when the request should be deleted, or `None` if that cannot be determined.
 pub fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |condition: &CertificateSigningRequestCondition| {
         condition.last_update_time.as_ref().or(condition.last_transition_time.as_ref()).map(|time| time.0)
     };
     let decided = ["Denied", "Failed"].iter().find_map(|kind| condition(request, kind)).or_else(|| {
         // Approved and signed.
-        condition(request, "Approved").filter(|_| issued(request))
+        condition(request, "Approved").filter(|_| is_issued(request))
     });
     let created = request.metadata.creation_timestamp.as_ref().map(|time| time.0)?;
     match decided {
-        Some(decided) => since(decided).unwrap_or(created).checked_add(KEEP_DECIDED).ok(),
-        None => created.checked_add(KEEP_PENDING).ok(),
+        Some(decided) => since(decided).unwrap_or(created).checked_add(DECIDED_RETENTION).ok(),
+        None => created.checked_add(PENDING_RETENTION).ok(),
     }
 }
 
@@ -203,20 +205,20 @@ mod tests {
         Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}})).unwrap())
     }
 
-    /// Of a request for one name or address.
-    fn names(node: &str, wanted: &str) -> Names {
-        let address: Option<IpAddr> = wanted.parse().ok();
+    /// Builds the names of a request for one DNS name or IP address.
+    fn names(node: &str, requested: &str) -> Names {
+        let address: Option<IpAddr> = requested.parse().ok();
         Names {
             user: format!("{NODE_USER_PREFIX}{node}"),
             groups: Vec::new(),
-            dns: if address.is_none() { vec![wanted.to_owned()] } else { Vec::new() },
+            dns: if address.is_none() { vec![requested.to_owned()] } else { Vec::new() },
             addresses: address.into_iter().collect(),
-            other: false,
+            has_other_sans: false,
         }
     }
 
     #[test]
-    fn serving_certificates_are_for_a_nodes_own_names() {
+    fn approves_serving_certificates_only_for_own_names() {
         let own = || node("n1", &["10.0.0.7", "n1"]);
         let rows = [
             (vec![own(), node("n2", &["10.0.0.8", "n2"])], "10.0.0.1", json!({}), true),
@@ -232,38 +234,38 @@ mod tests {
             let reserved = vec![reserved.to_owned()];
             assert_eq!(recognise(&request(more.clone()), &nodes, &reserved).is_some(), approved, "{nodes:?} {reserved:?} {more}");
         }
-        // What a node may write into its own status does not make it somebody else.
-        let said =
+        // A node cannot claim other identities by listing them in its own status.
+        let claimed =
             ["10.0.0.7", "::ffff:10.0.0.9", "*.svc", "*.default.svc", "kubernetes.default.svc.", "Kubernetes", "web.default.svc", "x"];
         let more = ["::ffff:10.96.0.1", "10.96.0.1", "10.96.3.4", "10.0.0.1", "10.0.0.8", "0.0.0.0", "127.0.0.1"];
-        let nodes = [node("n1", &[&said[..], &more[..]].concat()), node("n2", &["::ffff:10.0.0.8", "127.0.0.1"])];
+        let nodes = [node("n1", &[&claimed[..], &more[..]].concat()), node("n2", &["::ffff:10.0.0.8", "127.0.0.1"])];
         let server = ["kubernetes", "kubernetes.default.svc", "::ffff:10.0.0.1", "10.96.0.1", "localhost"].map(str::to_owned);
-        for wanted in ["n1", "10.0.0.7", "::ffff:10.0.0.7", "10.0.0.9", "127.0.0.1"] {
-            assert!(are_its_own(&names("n1", wanted), &nodes, &server), "{wanted}");
+        for requested in ["n1", "10.0.0.7", "::ffff:10.0.0.7", "10.0.0.9", "127.0.0.1"] {
+            assert!(names_belong_to_node(&names("n1", requested), &nodes, &server), "{requested}");
         }
-        for wanted in said[2..].iter().chain(&more[..6]).chain(&["N1", "n1.", "n2", "10.0.0.99"]) {
-            assert!(!are_its_own(&names("n1", wanted), &nodes, &server), "{wanted}");
+        for requested in claimed[2..].iter().chain(&more[..6]).chain(&["N1", "n1.", "n2", "10.0.0.99"]) {
+            assert!(!names_belong_to_node(&names("n1", requested), &nodes, &server), "{requested}");
         }
-        assert!(!are_its_own(&names("n1", "127.0.0.1"), &nodes, &["127.0.0.1".into()]), "the API server answers elsewhere too");
-        assert!(!are_its_own(&names("web.default.svc", "web.default.svc"), &[node("web.default.svc", &[])], &[]), "a Service's name");
+        assert!(!names_belong_to_node(&names("n1", "127.0.0.1"), &nodes, &["127.0.0.1".into()]), "loopback is reserved for the API server");
+        assert!(!names_belong_to_node(&names("web.default.svc", "web.default.svc"), &[node("web.default.svc", &[])], &[]), "a Service's name");
     }
 
     #[test]
-    fn only_what_is_approved_and_fits_its_signer_is_signed() {
+    fn signs_only_approved_valid_requests() {
         let approved = json!({"conditions": [{"type": "Approved", "status": "True"}]});
         let with = |signer: &str, status: &Value| request(json!({"spec": {"signerName": signer}, "status": status}));
-        assert_eq!(sign(&with(NODE_SERVING, &Value::Null)), Signature::None);
-        assert!(matches!(sign(&with(NODE_SERVING, &approved)), Signature::Sign { .. }));
-        assert!(matches!(sign(&with(LEGACY, &approved)), Signature::Sign { .. }));
-        assert!(matches!(sign(&with(NODE_CLIENT, &approved)), Signature::Fail { .. }));
-        assert!(matches!(sign(&with(API_CLIENT, &approved)), Signature::Fail { .. }));
-        assert_eq!(sign(&with("example.com/other", &approved)), Signature::None);
+        assert_eq!(sign(&with(NODE_SERVING, &Value::Null)), SigningDecision::None);
+        assert!(matches!(sign(&with(NODE_SERVING, &approved)), SigningDecision::Sign { .. }));
+        assert!(matches!(sign(&with(LEGACY, &approved)), SigningDecision::Sign { .. }));
+        assert!(matches!(sign(&with(NODE_CLIENT, &approved)), SigningDecision::Fail { .. }));
+        assert!(matches!(sign(&with(API_CLIENT, &approved)), SigningDecision::Fail { .. }));
+        assert_eq!(sign(&with("example.com/other", &approved)), SigningDecision::None);
         let issued = json!({"conditions": [{"type": "Approved", "status": "True"}], "certificate": "eA=="});
-        assert_eq!(sign(&with(NODE_SERVING, &issued)), Signature::None);
+        assert_eq!(sign(&with(NODE_SERVING, &issued)), SigningDecision::None);
     }
 
     #[test]
-    fn requests_go_when_they_have_done_their_service() {
+    fn expiry_depends_on_request_state() {
         let condition = |kind: &str| json!({"type": kind, "status": "True", "lastUpdateTime": "2026-01-01T02:00:00Z"});
         let rows = [
             (Value::Null, "2026-01-02T00:00:00Z"),
@@ -272,8 +274,8 @@ mod tests {
             (json!({"conditions": [condition("Denied")]}), "2026-01-01T03:00:00Z"),
             (json!({"conditions": [condition("Approved"), condition("Failed")]}), "2026-01-01T03:00:00Z"),
         ];
-        for (status, at) in rows {
-            assert_eq!(expiry(&request(json!({"status": status}))), Some(at.parse().unwrap()), "{status}");
+        for (status, expected) in rows {
+            assert_eq!(expiry(&request(json!({"status": status}))), Some(expected.parse().unwrap()), "{status}");
         }
     }
 }

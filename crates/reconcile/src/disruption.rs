@@ -1,7 +1,7 @@
-//! How many of its Pods a PodDisruptionBudget lets go (API reference, PodDisruptionBudget).
+//! Computes the status of a PodDisruptionBudget (API reference, PodDisruptionBudget).
 //!
-//! In: a budget, the Pods of its namespace that it selects, the time. Out: the status it ought to have, and when to look again. Never: an
-//! eviction; that is the API server's, which takes from `disruptionsAllowed` in one transaction with its own note in `disruptedPods`.
+//! Evictions are handled by the API server, which decrements `disruptionsAllowed` and adds the Pod
+//! to `disruptedPods` in one transaction.
 
 use crate::ownership;
 use jiff::{SignedDuration, Timestamp};
@@ -18,38 +18,38 @@ use k8s_openapi::{
 use piecework_api::pod::is_ready;
 use std::sync::Arc;
 
-/// How long an eviction that was granted may take to show as a deletion; afterwards the Pod counts as healthy again.
+/// How long to wait for an evicted Pod's deletion before counting it as healthy again.
 pub const DELETION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
-/// The condition that says whether Pods may go.
+/// The condition type that indicates whether evictions are allowed.
 pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
-/// What a budget's status ought to be.
+/// The result of reconciling a PodDisruptionBudget.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plan {
-    /// None: it is right as it is.
+    /// The status to write, or `None` if it is up to date.
     pub status: Option<PodDisruptionBudgetStatus>,
-    /// When an entry of `disruptedPods` runs out.
-    pub look_again: Option<Timestamp>,
-    /// Why the budget cannot be worked out; then it lets nothing go.
-    pub problem: Option<String>,
-    /// What is said of Pods without a controller, where only a controller could tell how many there ought to be.
+    /// When the next entry of `disruptedPods` expires.
+    pub requeue_at: Option<Timestamp>,
+    /// Why the budget could not be computed. If set, no disruptions are allowed.
+    pub error: Option<String>,
+    /// A warning if the budget needs a replica count but its Pods have no controller.
     pub unmanaged: Option<String>,
 }
 
-/// `pods`: those that the budget's selector matches.
+/// Computes the status of `budget` from the Pods that match its selector.
 pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
     let old = budget.status.clone().unwrap_or_default();
     let generation = budget.metadata.generation;
-    let (disrupted, look_again) = still_disrupted(&old, pods, now);
+    let (disrupted, requeue_at) = pending_disruptions(&old, pods, now);
     let counted = counts(budget, pods);
     let mut status = PodDisruptionBudgetStatus { disrupted_pods: disrupted, observed_generation: generation, ..old.clone() };
-    let (reason, problem) = match counted {
-        Err(problem) => {
+    let (reason, error) = match counted {
+        Err(error) => {
             status.disruptions_allowed = Some(0);
-            ("SyncFailed", Some(problem))
+            ("SyncFailed", Some(error))
         }
         Ok((expected, desired)) => {
-            let current = count(pods.iter().filter(|pod| healthy(pod, &status)).count());
+            let current = count(pods.iter().filter(|pod| is_healthy(pod, &status)).count());
             let allowed = if expected > 0 { (current - desired).max(0) } else { 0 };
             status.current_healthy = Some(current);
             status.expected_pods = Some(expected);
@@ -58,24 +58,24 @@ pub fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp
             (if allowed > 0 { "SufficientPods" } else { "InsufficientPods" }, None)
         }
     };
-    set_condition(&mut status, reason, problem.as_deref().unwrap_or_default(), generation, now);
-    let unmanaged = budget.spec.as_ref().filter(|spec| problem.is_none() && !pods.is_empty() && needs_scale(spec)).map(|spec| {
+    set_condition(&mut status, reason, error.as_deref().unwrap_or_default(), generation, now);
+    let unmanaged = budget.spec.as_ref().filter(|spec| error.is_none() && !pods.is_empty() && needs_scale(spec)).map(|spec| {
         format!(
             "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the status of the PDB cannot be calculated \
              correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an \
              integer value.",
-            shown(spec.selector.as_ref())
+            format_selector(spec.selector.as_ref())
         )
     });
-    Plan { status: (budget.status.as_ref() != Some(&status)).then_some(status), look_again, problem, unmanaged }
+    Plan { status: (budget.status.as_ref() != Some(&status)).then_some(status), requeue_at, error, unmanaged }
 }
 
 fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// A selector as upstream's Events spell it.
-fn shown(selector: Option<&LabelSelector>) -> String {
+/// Formats a selector as upstream's Events do.
+fn format_selector(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
     let labels: String = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},")).collect();
     let terms = selector.match_expressions.iter().flatten().map(|term| {
@@ -86,26 +86,26 @@ fn shown(selector: Option<&LabelSelector>) -> String {
     format!("&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{terms}}},}}")
 }
 
-/// (Pods that there ought to be, Pods that must stay healthy).
+/// Returns `(expectedPods, desiredHealthy)`.
 fn counts(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
-        (Some(most), _) => {
-            let expected = scale(pods)?;
-            Ok((expected, (expected - share(most, expected)?).max(0)))
+        (Some(max_unavailable), _) => {
+            let expected = expected_scale(pods)?;
+            Ok((expected, (expected - resolve_int_or_percent(max_unavailable, expected)?).max(0)))
         }
-        (None, Some(IntOrString::Int(least))) => Ok((count(pods.len()), *least)),
-        (None, Some(least)) => {
-            let expected = scale(pods)?;
-            Ok((expected, share(least, expected)?))
+        (None, Some(IntOrString::Int(min_available))) => Ok((count(pods.len()), *min_available)),
+        (None, Some(min_available)) => {
+            let expected = expected_scale(pods)?;
+            Ok((expected, resolve_int_or_percent(min_available, expected)?))
         }
         (None, None) => Ok((0, 0)),
     }
 }
 
-/// How many Pods there ought to be is known by a scalable controller only, and none of those exists here. Pods without a controller count
-/// for nothing.
-fn scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
+/// Returns the expected replica count. No supported controller has a scale subresource, so any
+/// controlled Pod is an error. Pods without a controller contribute zero.
+fn expected_scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
     match pods.iter().find_map(|pod| ownership::controller(&pod.metadata)) {
         None => Ok(0),
         Some(owner) => Err(match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
@@ -115,14 +115,14 @@ fn scale(pods: &[Arc<Pod>]) -> Result<i32, String> {
     }
 }
 
-/// A number, or a percentage rounded up.
-fn share(value: &IntOrString, of: i32) -> Result<i32, String> {
+/// Resolves an integer or a percentage of `total`, rounding up.
+fn resolve_int_or_percent(value: &IntOrString, total: i32) -> Result<i32, String> {
     match value {
         IntOrString::Int(number) => Ok(*number),
         IntOrString::String(text) => {
             let percent: i64 =
-                text.strip_suffix('%').and_then(|digits| digits.parse().ok()).ok_or_else(|| format!("{text:?} is no percentage"))?;
-            Ok(i32::try_from((percent * i64::from(of)).div_euclid(100) + i64::from((percent * i64::from(of)).rem_euclid(100) != 0))
+                text.strip_suffix('%').and_then(|digits| digits.parse().ok()).ok_or_else(|| format!("invalid percentage {text:?}"))?;
+            Ok(i32::try_from((percent * i64::from(total)).div_euclid(100) + i64::from((percent * i64::from(total)).rem_euclid(100) != 0))
                 .unwrap_or(i32::MAX))
         }
     }
@@ -132,7 +132,7 @@ fn count(number: usize) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
 
-fn healthy(pod: &Pod, status: &PodDisruptionBudgetStatus) -> bool {
+fn is_healthy(pod: &Pod, status: &PodDisruptionBudgetStatus) -> bool {
     let disrupted =
         pod.metadata.name.as_ref().is_some_and(|name| status.disrupted_pods.as_ref().is_some_and(|pods| pods.contains_key(name)));
     !disrupted && pod.metadata.deletion_timestamp.is_none() && is_ready(pod)
@@ -140,18 +140,19 @@ fn healthy(pod: &Pod, status: &PodDisruptionBudgetStatus) -> bool {
 
 type Disrupted = Option<std::collections::BTreeMap<String, Time>>;
 
-/// Entries of Pods that are there, not being deleted yet, and not overdue.
-fn still_disrupted(old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], now: Timestamp) -> (Disrupted, Option<Timestamp>) {
-    let end = |time: &Time| time.0.saturating_add(DELETION_TIMEOUT).unwrap_or(Timestamp::MAX);
-    let waits = |name: &str| pods.iter().any(|pod| pod.metadata.name.as_deref() == Some(name) && pod.metadata.deletion_timestamp.is_none());
+/// Returns the unexpired `disruptedPods` entries whose Pod still awaits deletion, and the next
+/// expiry.
+fn pending_disruptions(old: &PodDisruptionBudgetStatus, pods: &[Arc<Pod>], now: Timestamp) -> (Disrupted, Option<Timestamp>) {
+    let expiry = |time: &Time| time.0.saturating_add(DELETION_TIMEOUT).unwrap_or(Timestamp::MAX);
+    let awaits_deletion = |name: &str| pods.iter().any(|pod| pod.metadata.name.as_deref() == Some(name) && pod.metadata.deletion_timestamp.is_none());
     let kept: std::collections::BTreeMap<String, Time> = old
         .disrupted_pods
         .iter()
         .flatten()
-        .filter(|(name, time)| waits(name) && end(time) > now)
+        .filter(|(name, time)| awaits_deletion(name) && expiry(time) > now)
         .map(|(name, time)| (name.clone(), time.clone()))
         .collect();
-    let next = kept.values().map(end).min();
+    let next = kept.values().map(expiry).min();
     ((!kept.is_empty()).then_some(kept), next)
 }
 
@@ -196,9 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn table() {
+    fn computes_status() {
         let three = || vec![pod("a", true, true, false), pod("b", true, true, false), pod("c", false, true, false)];
-        let free = || vec![pod("a", true, false, false)];
+        let unowned = || vec![pod("a", true, false, false)];
         // spec, Pods, (expected, desired, healthy, allowed), reason
         type Row = (Value, Vec<Arc<Pod>>, [i32; 4], &'static str);
         let rows: [Row; 9] = [
@@ -210,20 +211,20 @@ mod tests {
             (json!({"minAvailable": 1}), vec![], [0, 1, 0, 0], "InsufficientPods"),
             (json!({"maxUnavailable": 1}), three(), [0, 0, 0, 0], "SyncFailed"),
             (json!({"minAvailable": "50%"}), three(), [0, 0, 0, 0], "SyncFailed"),
-            (json!({"maxUnavailable": "50%"}), free(), [0, 0, 1, 0], "InsufficientPods"),
+            (json!({"maxUnavailable": "50%"}), unowned(), [0, 0, 1, 0], "InsufficientPods"),
         ];
-        for (spec, pods, wanted, reason) in rows {
+        for (spec, pods, expected, reason) in rows {
             let plan = reconcile(&budget(spec.clone(), Value::Null), &pods, at(100));
             let status = plan.status.unwrap();
-            let got = [status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed];
+            let actual = [status.expected_pods, status.desired_healthy, status.current_healthy, status.disruptions_allowed];
             assert_eq!(
-                (got.map(Option::unwrap_or_default), status.conditions.as_ref().unwrap()[0].reason.as_str()),
-                (wanted, reason),
+                (actual.map(Option::unwrap_or_default), status.conditions.as_ref().unwrap()[0].reason.as_str()),
+                (expected, reason),
                 "{spec}"
             );
             assert_eq!(status.observed_generation, Some(3));
-            assert_eq!(plan.problem.as_deref(), (reason == "SyncFailed").then_some("jobs.batch does not implement the scale subresource"));
-            // Once right, it stays.
+            assert_eq!(plan.error.as_deref(), (reason == "SyncFailed").then_some("jobs.batch does not implement the scale subresource"));
+            // An up-to-date status is not rewritten.
             let mut settled = budget(spec, Value::Null);
             settled.status = Some(status);
             assert_eq!(reconcile(&settled, &pods, at(200)).status, None);
@@ -231,19 +232,19 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_controller_is_told_of() {
+    fn warns_about_unmanaged_pods() {
         let selector = json!({"matchLabels": {"app": "x"}, "matchExpressions": [{"key": "tier", "operator": "In", "values": ["a", "b"]}]});
-        let of = |spec: Value, controlled| reconcile(&budget(spec, Value::Null), &[pod("a", true, controlled, false)], at(0)).unmanaged;
-        let told = of(json!({"maxUnavailable": 1, "selector": selector}), false).unwrap();
+        let warning_for = |spec: Value, controlled| reconcile(&budget(spec, Value::Null), &[pod("a", true, controlled, false)], at(0)).unmanaged;
+        let warning = warning_for(json!({"maxUnavailable": 1, "selector": selector}), false).unwrap();
         let expected = "Pods selected by this PodDisruptionBudget (selector: &LabelSelector{MatchLabels:map[string]string{app: x,},\
                         MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:tier,Operator:In,Values:[a b],},},}) were found";
-        assert!(told.starts_with(expected), "{told}");
-        assert!(told.ends_with("please set \".spec.minAvailable\" field of the PDB to an integer value."), "{told}");
-        assert_eq!((of(json!({"minAvailable": 1}), false), of(json!({"maxUnavailable": 1}), true)), (None, None));
+        assert!(warning.starts_with(expected), "{warning}");
+        assert!(warning.ends_with("please set \".spec.minAvailable\" field of the PDB to an integer value."), "{warning}");
+        assert_eq!((warning_for(json!({"minAvailable": 1}), false), warning_for(json!({"maxUnavailable": 1}), true)), (None, None));
     }
 
     #[test]
-    fn a_granted_eviction_counts_until_it_is_seen_or_overdue() {
+    fn eviction_counts_until_observed_or_expired() {
         let status = json!({"currentHealthy": 2, "desiredHealthy": 1, "disruptionsAllowed": 0, "expectedPods": 2,
             "disruptedPods": {"a": "1970-01-01T00:01:40Z", "gone": "1970-01-01T00:01:40Z"}});
         let pods = [pod("a", true, true, false), pod("b", true, true, false)];
@@ -251,16 +252,16 @@ mod tests {
         let new = plan.status.unwrap();
         assert_eq!((new.current_healthy, new.disruptions_allowed), (Some(1), Some(0)));
         assert_eq!(new.disrupted_pods.unwrap().keys().collect::<Vec<_>>(), ["a"]);
-        assert_eq!(plan.look_again, Some(at(220)));
+        assert_eq!(plan.requeue_at, Some(at(220)));
         let late = reconcile(&budget(json!({"minAvailable": 1}), status), &pods, at(220)).status.unwrap();
         assert_eq!((late.current_healthy, late.disruptions_allowed, late.disrupted_pods), (Some(2), Some(1), None));
     }
 
     #[test]
     fn percentages_are_rounded_up() {
-        for (text, of, wanted) in [("50%", 3, 2), ("0%", 3, 0), ("100%", 7, 7), ("34%", 3, 2)] {
-            assert_eq!(share(&IntOrString::String(text.into()), of), Ok(wanted), "{text} of {of}");
+        for (text, total, expected) in [("50%", 3, 2), ("0%", 3, 0), ("100%", 7, 7), ("34%", 3, 2)] {
+            assert_eq!(resolve_int_or_percent(&IntOrString::String(text.into()), total), Ok(expected), "{text} of {total}");
         }
-        assert!(share(&IntOrString::String("half".into()), 3).is_err());
+        assert!(resolve_int_or_percent(&IntOrString::String("half".into()), 3).is_err());
     }
 }

@@ -15,7 +15,7 @@
 //! A new Job gets as many Pods as its parallelism allows:
 //!
 //! ```
-//! use piecework_reconcile::job::{Known, Stage, reconcile};
+//! use piecework_reconcile::job::{Stage, TrackedState, reconcile};
 //!
 //! let job = serde_json::from_value(serde_json::json!({
 //!     "metadata": {"name": "pi", "namespace": "default", "uid": "1"},
@@ -29,7 +29,7 @@
 //!         }
 //!     }
 //! }))?;
-//! let plan = reconcile(&job, &[], &Known::default(), jiff::Timestamp::UNIX_EPOCH);
+//! let plan = reconcile(&job, &[], &TrackedState::default(), jiff::Timestamp::UNIX_EPOCH);
 //!
 //! let creates_two = |stage: &Stage| matches!(stage, Stage::CreatePods(pods) if pods.len() == 2);
 //! assert!(plan.stages.iter().any(creates_two));

@@ -1,7 +1,6 @@
-//! What the conditions of a namespace say while it is being emptied (spec/api.md 6.6; types, reasons and messages are upstream's).
+//! Computes the conditions of a terminating namespace (spec/api.md 6.6).
 //!
-//! In: what is left in it, the conditions so far, the time. Out: these conditions with all five, if any of the five says something else
-//! now. Never: a transition time that moves without a transition, a condition of somebody else lost.
+//! Types, reasons and messages match upstream. Conditions of other types are preserved.
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -13,27 +12,29 @@ use std::collections::BTreeMap;
 
 use crate::ownership::TRACKING_FINALIZER;
 
-/// Objects of one resource that are still there.
+/// The objects of one resource that remain in the namespace.
 #[derive(Debug, Clone)]
-pub struct Left {
-    /// `configmaps`
+pub struct RemainingObjects {
+    /// The plural resource name, such as `configmaps`.
     pub resource: String,
     /// "" for the core group.
     pub group: String,
-    /// Of each object.
+    /// The finalizers of each object.
     pub finalizers: Vec<Vec<String>>,
 }
 
-/// Whether everything else in the namespace has to wait for this Pod: it may still run, and rely on the rest, or somebody holds it. One
-/// that has ended and only waits to be counted does not: its Job may wait for a replacement, which cannot be made any more, and has to go
-/// first.
-pub fn others_wait_for(pod: &ObjectMeta, phase: &str) -> bool {
-    let ended = piecework_api::pod::is_final(phase) || pod.deletion_grace_period_seconds == Some(0);
-    !ended || pod.finalizers.iter().flatten().any(|finalizer| finalizer != TRACKING_FINALIZER)
+/// Returns whether this Pod must be removed before the namespace's other objects.
+///
+/// That applies if it may still be running or has a foreign finalizer. A terminated Pod with only
+/// the tracking finalizer does not block: its Job may be waiting for a replacement that can no
+/// longer be created, so the Job has to be deleted first.
+pub fn blocks_content_deletion(pod: &ObjectMeta, phase: &str) -> bool {
+    let terminated = piecework_api::pod::is_terminal_phase(phase) || pod.deletion_grace_period_seconds == Some(0);
+    !terminated || pod.finalizers.iter().flatten().any(|finalizer| finalizer != TRACKING_FINALIZER)
 }
 
-/// (type, reason and message while nothing is wrong)
-const WELL: [(&str, &str, &str); 5] = [
+/// The type, reason and message of each condition while it is `False`.
+const DEFAULT_CONDITIONS: [(&str, &str, &str); 5] = [
     ("NamespaceDeletionDiscoveryFailure", "ResourcesDiscovered", "All resources successfully discovered"),
     ("NamespaceDeletionGroupVersionParsingFailure", "ParsedGroupVersions", "All legacy kube types successfully parsed"),
     ("NamespaceDeletionContentFailure", "ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
@@ -43,30 +44,30 @@ const WELL: [(&str, &str, &str); 5] = [
 const REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS: &str = "NamespaceFinalizersRemaining";
 
-/// None: `known` says all that already.
-pub fn conditions(left: &[Left], known: &[NamespaceCondition], now: Timestamp) -> Option<Vec<NamespaceCondition>> {
+/// Returns the updated conditions, or `None` if `current` is up to date.
+pub fn conditions(remaining: &[RemainingObjects], current: &[NamespaceCondition], now: Timestamp) -> Option<Vec<NamespaceCondition>> {
     let mut resources: Vec<String> =
-        left.iter().map(|left| format!("{}.{} has {} resource instances", left.resource, left.group, left.finalizers.len())).collect();
+        remaining.iter().map(|remaining| format!("{}.{} has {} resource instances", remaining.resource, remaining.group, remaining.finalizers.len())).collect();
     resources.sort();
     let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
-    for finalizer in left.iter().flat_map(|left| &left.finalizers).flatten() {
+    for finalizer in remaining.iter().flat_map(|remaining| &remaining.finalizers).flatten() {
         *finalizers.entry(finalizer).or_default() += 1;
     }
     let finalizers: Vec<String> = finalizers.iter().map(|(name, count)| format!("{name} in {count} resource instances")).collect();
-    let mut list = known.to_vec();
-    for (type_, reason, message) in WELL {
-        let wrong = match type_ {
+    let mut list = current.to_vec();
+    for (type_, reason, message) in DEFAULT_CONDITIONS {
+        let blocker = match type_ {
             REMAINING if !resources.is_empty() => Some(("SomeResourcesRemain", "Some resources are remaining", &resources)),
             FINALIZERS if !finalizers.is_empty() => {
                 Some(("SomeFinalizersRemain", "Some content in the namespace has finalizers remaining", &finalizers))
             }
             _ => None,
         };
-        let (status, reason, message) = match wrong {
-            Some((reason, what, list)) => ("True", reason, format!("{what}: {}", list.join(", "))),
+        let (status, reason, message) = match blocker {
+            Some((reason, prefix, list)) => ("True", reason, format!("{prefix}: {}", list.join(", "))),
             None => ("False", reason, message.to_owned()),
         };
-        let old = list.iter_mut().find(|known| known.type_ == type_);
+        let old = list.iter_mut().find(|current| current.type_ == type_);
         let since = old.as_ref().filter(|old| old.status == status).and_then(|old| old.last_transition_time.clone());
         let new = NamespaceCondition {
             type_: type_.to_owned(),
@@ -80,21 +81,21 @@ pub fn conditions(left: &[Left], known: &[NamespaceCondition], now: Timestamp) -
             None => list.push(new),
         }
     }
-    (known != list).then_some(list)
+    (current != list).then_some(list)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn left(resource: &str, group: &str, finalizers: &[&[&str]]) -> Left {
+    fn remaining(resource: &str, group: &str, finalizers: &[&[&str]]) -> RemainingObjects {
         let finalizers = finalizers.iter().map(|list| list.iter().map(|name| (*name).to_owned()).collect()).collect();
-        Left { resource: resource.into(), group: group.into(), finalizers }
+        RemainingObjects { resource: resource.into(), group: group.into(), finalizers }
     }
 
     #[test]
-    fn pods_go_before_the_rest() {
-        // (phase, grace period, finalizers, the others wait)
+    fn pods_are_deleted_first() {
+        // (phase, grace period, finalizers, blocks)
         let rows: [(&str, i64, &[&str], bool); 6] = [
             ("Running", 30, &[], true),
             ("Running", 30, &[TRACKING_FINALIZER], true),
@@ -109,16 +110,16 @@ mod tests {
                 finalizers: Some(finalizers.iter().map(|name| (*name).to_owned()).collect()),
                 ..ObjectMeta::default()
             };
-            assert_eq!(others_wait_for(&pod, phase), wait, "{phase} {grace} {finalizers:?}");
+            assert_eq!(blocks_content_deletion(&pod, phase), wait, "{phase} {grace} {finalizers:?}");
         }
     }
 
     #[test]
-    fn what_is_left_is_named() {
-        let at = |second| Timestamp::from_second(second).expect("a small number");
-        let held = [left("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]), left("configmaps", "", &[&[]])];
-        let first = conditions(&held, &[], at(1)).expect("nothing was said yet");
-        let says = |list: &[NamespaceCondition], type_: &str| {
+    fn conditions_list_remaining_content() {
+        let at = |second| Timestamp::from_second(second).expect("a valid timestamp");
+        let objects = [remaining("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]), remaining("configmaps", "", &[&[]])];
+        let first = conditions(&objects, &[], at(1)).expect("conditions should be added");
+        let summarize = |list: &[NamespaceCondition], type_: &str| {
             let found = list.iter().find(|condition| condition.type_ == type_).cloned().expect("all types are there");
             (
                 found.status,
@@ -128,19 +129,19 @@ mod tests {
             )
         };
         let resources = "Some resources are remaining: configmaps. has 1 resource instances, jobs.batch has 2 resource instances";
-        assert_eq!(says(&first, REMAINING), ("True".into(), "SomeResourcesRemain".into(), resources.into(), Some(at(1))));
+        assert_eq!(summarize(&first, REMAINING), ("True".into(), "SomeResourcesRemain".into(), resources.into(), Some(at(1))));
         let finalizers =
             "Some content in the namespace has finalizers remaining: a.b/c in 2 resource instances, d.e/f in 1 resource instances";
-        assert_eq!(says(&first, FINALIZERS).2, finalizers);
-        assert_eq!(says(&first, "NamespaceDeletionContentFailure").0, "False");
-        assert_eq!(conditions(&held, &first, at(2)), None);
-        let theirs = NamespaceCondition { type_: "Theirs".into(), status: "True".into(), ..NamespaceCondition::default() };
-        let with_theirs = conditions(&held, std::slice::from_ref(&theirs), at(1)).expect("nothing was said yet");
-        assert_eq!((&with_theirs[0], &with_theirs[1..]), (&theirs, &first[..]));
-        // Without its finalizers the rest is still there, since the same time.
-        let then = conditions(&held[1..], &first, at(3)).expect("something else");
+        assert_eq!(summarize(&first, FINALIZERS).2, finalizers);
+        assert_eq!(summarize(&first, "NamespaceDeletionContentFailure").0, "False");
+        assert_eq!(conditions(&objects, &first, at(2)), None);
+        let foreign = NamespaceCondition { type_: "Theirs".into(), status: "True".into(), ..NamespaceCondition::default() };
+        let with_foreign = conditions(&objects, std::slice::from_ref(&foreign), at(1)).expect("conditions should be added");
+        assert_eq!((&with_foreign[0], &with_foreign[1..]), (&foreign, &first[..]));
+        // Only the finalizer condition transitions, so the other keeps its timestamp.
+        let updated = conditions(&objects[1..], &first, at(3)).expect("conditions should change");
         assert_eq!(
-            (says(&then, REMAINING).3, says(&then, FINALIZERS).0, says(&then, FINALIZERS).3),
+            (summarize(&updated, REMAINING).3, summarize(&updated, FINALIZERS).0, summarize(&updated, FINALIZERS).3),
             (Some(at(1)), "False".into(), Some(at(3)))
         );
     }

@@ -1,16 +1,14 @@
-//! Who owns an object: controller references and identities, the same for every controller.
-//!
-//! In: object metadata. Out: references. Never: a look-up.
+//! Helpers for owner references and object identity, shared by all controllers.
 
 use k8s_openapi::{
     Metadata, Resource,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 
-/// Finalizer of a Job's Pods until their end is counted (spec/jobs.md 4.10).
+/// The finalizer that keeps a Job's Pod until it has been counted (spec/jobs.md 4.10).
 pub const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
-/// The reference that makes this object the controller of another, and has its deletion in the foreground wait for that.
+/// Returns a controller reference to `owner` with `blockOwnerDeletion` set.
 pub fn controlled_by<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> OwnerReference {
     OwnerReference {
         api_version: K::API_VERSION.into(),
@@ -22,18 +20,19 @@ pub fn controlled_by<K: Resource + Metadata<Ty = ObjectMeta>>(owner: &K) -> Owne
     }
 }
 
-/// Which version of which object a decision was made on.
+/// Identifies the object and version that a decision was based on.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectRef {
     pub namespace: String,
     pub name: String,
     pub uid: String,
-    /// As the cache showed it; a precondition where the plan says so.
+    /// The cached version, used as a precondition by some actions.
     pub resource_version: String,
 }
 
 impl ObjectRef {
-    pub fn of(meta: &ObjectMeta) -> Self {
+    /// Builds a reference from metadata. Missing fields become empty strings.
+    pub fn from_meta(meta: &ObjectMeta) -> Self {
         ObjectRef {
             namespace: meta.namespace.clone().unwrap_or_default(),
             name: meta.name.clone().unwrap_or_default(),
@@ -48,15 +47,17 @@ pub fn controller(meta: &ObjectMeta) -> Option<&OwnerReference> {
     meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true))
 }
 
+/// Returns the UID, or an empty string if it is unset.
 pub fn uid(meta: &ObjectMeta) -> &str {
     meta.uid.as_deref().unwrap_or_default()
 }
 
-/// Which write of the store the object shows; None where it shows none.
+/// Returns the resourceVersion as a store revision, or `None` if it is missing or not numeric.
 pub fn revision(meta: &ObjectMeta) -> Option<u64> {
     meta.resource_version.as_deref()?.parse().ok()
 }
 
+/// Returns whether the object has this finalizer.
 pub fn has_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.finalizers.iter().flatten().any(|f| f == finalizer)
 }

@@ -1,7 +1,7 @@
-//! Pods that nobody else will clean up (spec/jobs.md 9.8).
+//! Pod garbage collection (spec/jobs.md 9.8).
 //!
-//! In: all Pods, the nodes that exist and which of them are out of service, since when a node is missing, a threshold. Out: Pods to delete
-//! at once, and how to fail them before; Pods that were to leave and did not. Never: a look-up.
+//! Selects Pods that no node agent will clean up, terminated Pods above a threshold, and stale
+//! `DisruptionTarget` conditions.
 
 use crate::{job::pods, node, ownership::ObjectRef};
 use jiff::{SignedDuration, Timestamp};
@@ -11,39 +11,42 @@ use std::{
     sync::Arc,
 };
 
-/// How often to look (spec/jobs.md appendix B).
+/// The collection interval (spec/jobs.md appendix B).
 pub const INTERVAL: SignedDuration = SignedDuration::from_secs(20);
-/// How long a node must be missing before its Pods are taken for lost.
+/// How long a node must be missing before its Pods are deleted.
 pub const QUARANTINE: SignedDuration = SignedDuration::from_secs(40);
-/// How many ended Pods are kept.
+/// The number of terminated Pods to keep.
 pub const TERMINATED_THRESHOLD: usize = 12_500;
 /// How long a Pod may have the condition DisruptionTarget without being deleted (as in upstream's disruption controller).
 pub const DISRUPTION_TIMEOUT: SignedDuration = SignedDuration::from_secs(120);
 
+/// A Pod to force-delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Removal {
     pub pod: ObjectRef,
     pub cause: Cause,
-    /// Set phase Failed first: nobody else will end this Pod (so that its Job can count it).
+    /// Set the phase to `Failed` first so that its Job can count it, since no agent will.
     pub fail_first: bool,
 }
 
+/// Why a Pod is collected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
-    /// Too many ended Pods; this is one of the oldest.
+    /// It is among the oldest terminated Pods above the threshold.
     Threshold,
-    /// Its node does not exist: the applier checks that live, and sets DisruptionTarget/DeletionByPodGC together with the phase.
+    /// Its node does not exist. The applier confirms this with a live read and sets
+    /// `DisruptionTarget` (`DeletionByPodGC`) along with the phase.
     NodeGone,
     /// Being deleted on a node that is not ready and that an administrator has marked as out of service.
     OutOfService,
-    /// Being deleted and never given to a node.
+    /// Being deleted and never scheduled.
     Unscheduled,
 }
 
 /// Message of the DisruptionTarget condition for `NodeGone`.
 pub const NODE_GONE_MESSAGE: &str = "PodGC: node no longer exists";
 
-/// Names of the nodes that are not ready and marked as out of service: their machines are off.
+/// Returns the names of nodes that are not ready and have the out-of-service taint.
 pub fn out_of_service<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet<String> {
     let marked = |node: &&Node| {
         let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
@@ -52,11 +55,13 @@ pub fn out_of_service<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> BTreeSet
     nodes.into_iter().filter(marked).filter_map(|node| node.metadata.name.clone()).collect()
 }
 
-/// Which Pods to remove now: of those that are too many the oldest first, and of one age in the order of `all`, because what was made
-/// together is cheapest to delete together. `missing_since` holds, per node name that Pods refer to and that does not exist, when that was
-/// first noticed.
+/// Returns the Pods to delete now.
+///
+/// Excess terminated Pods are chosen evicted first, then oldest first. Ties keep input order, since
+/// Pods created together are cheapest to delete together. `missing_since` comes from
+/// [`track_missing_nodes`].
 pub fn collect(
-    all: &[Arc<Pod>],
+    all_pods: &[Arc<Pod>],
     nodes: &BTreeSet<String>,
     out_of_service: &BTreeSet<String>,
     missing_since: &BTreeMap<String, Timestamp>,
@@ -65,55 +70,57 @@ pub fn collect(
 ) -> Vec<Removal> {
     let (mut removals, mut uids) = (Vec::new(), BTreeSet::new());
     let mut add = |pod: &Pod, cause| {
-        let removal = Removal { pod: ObjectRef::of(&pod.metadata), cause, fail_first: cause != Cause::Threshold && !pods::has_ended(pod) };
+        let removal = Removal { pod: ObjectRef::from_meta(&pod.metadata), cause, fail_first: cause != Cause::Threshold && !pods::has_terminated(pod) };
         removals.extend(uids.insert(removal.pod.uid.clone()).then_some(removal));
     };
-    let lost = |node: &str| missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE);
-    for pod in all {
+    let quarantine_expired = |node: &str| missing_since.get(node).is_some_and(|since| now.duration_since(*since) >= QUARANTINE);
+    for pod in all_pods {
         match piecework_api::pod::node(pod) {
-            None if pods::deleting(pod) && !pods::has_ended(pod) => add(pod, Cause::Unscheduled),
-            Some(node) if !nodes.contains(node) && lost(node) => add(pod, Cause::NodeGone),
-            Some(node) if out_of_service.contains(node) && pods::deleting(pod) => add(pod, Cause::OutOfService),
+            None if pods::is_deleting(pod) && !pods::has_terminated(pod) => add(pod, Cause::Unscheduled),
+            Some(node) if !nodes.contains(node) && quarantine_expired(node) => add(pod, Cause::NodeGone),
+            Some(node) if out_of_service.contains(node) && pods::is_deleting(pod) => add(pod, Cause::OutOfService),
             _ => {}
         }
     }
-    let ended = all.iter().enumerate().filter(|(_, pod)| pods::has_ended(pod) && !pods::deleting(pod));
-    let mut ended: Vec<_> = ended.map(|(place, pod)| (!evicted(pod), pods::created(pod), place)).collect();
-    let surplus = ended.len().saturating_sub(threshold);
+    let terminated = all_pods.iter().enumerate().filter(|(_, pod)| pods::has_terminated(pod) && !pods::is_deleting(pod));
+    let mut terminated: Vec<_> = terminated.map(|(index, pod)| (!is_evicted(pod), pods::creation_time(pod), index)).collect();
+    let surplus = terminated.len().saturating_sub(threshold);
     if surplus > 0 {
-        ended.sort_unstable();
+        terminated.sort_unstable();
     }
-    for (_, _, place) in &ended[..surplus] {
-        add(&all[*place], Cause::Threshold);
+    for (_, _, index) in &terminated[..surplus] {
+        add(&all_pods[*index], Cause::Threshold);
     }
     removals
 }
 
-/// The next `missing_since`: nodes that Pods refer to and that do not exist, each with the time it was first noticed. One that lies ahead
-/// is from before the clock was set back.
-pub fn missing(
-    all: &[Arc<Pod>],
+/// Maps each nonexistent node referenced by a Pod to when it was first noticed missing. Future
+/// times, left by a clock step, are reset to `now`.
+pub fn track_missing_nodes(
+    all_pods: &[Arc<Pod>],
     nodes: &BTreeSet<String>,
     before: &BTreeMap<String, Timestamp>,
     now: Timestamp,
 ) -> BTreeMap<String, Timestamp> {
-    let wanted: BTreeSet<&str> = all.iter().filter_map(|pod| piecework_api::pod::node(pod)).filter(|node| !nodes.contains(*node)).collect();
-    wanted.into_iter().map(|node| (node.to_owned(), before.get(node).copied().filter(|since| *since <= now).unwrap_or(now))).collect()
+    let missing: BTreeSet<&str> = all_pods.iter().filter_map(|pod| piecework_api::pod::node(pod)).filter(|node| !nodes.contains(*node)).collect();
+    missing.into_iter().map(|node| (node.to_owned(), before.get(node).copied().filter(|since| *since <= now).unwrap_or(now))).collect()
 }
 
-fn evicted(pod: &Pod) -> bool {
+fn is_evicted(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.reason.as_deref() == Some("Evicted"))
 }
 
-/// Whether somebody has marked it to leave, and did not come to delete it. The mark is taken back: or a later failure of its own would
-/// count as a disruption. A node ends those that it marks itself.
-pub fn is_spared(pod: &Pod, now: Timestamp) -> bool {
+/// Returns whether the Pod was marked `DisruptionTarget` but not deleted in time.
+///
+/// The condition must then be reset, or a later failure would count as a disruption. Pods marked by
+/// their node are exempt, because the node terminates them itself.
+pub fn has_stale_disruption(pod: &Pod, now: Timestamp) -> bool {
     let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let Some(mark) = conditions.find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True") else { return false };
+    let Some(target) = conditions.find(|condition| condition.type_ == "DisruptionTarget" && condition.status == "True") else { return false };
     pod.metadata.deletion_timestamp.is_none()
-        && !piecework_api::pod::has_ended(pod)
-        && mark.reason.as_deref() != Some("TerminationByKubelet")
-        && mark.last_transition_time.as_ref().is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
+        && !piecework_api::pod::has_terminated(pod)
+        && target.reason.as_deref() != Some("TerminationByKubelet")
+        && target.last_transition_time.as_ref().is_some_and(|since| now.duration_since(since.0) >= DISRUPTION_TIMEOUT)
 }
 
 #[cfg(test)]
@@ -140,8 +147,8 @@ mod tests {
     }
 
     #[test]
-    fn who_is_spared() {
-        for (phase, deleting, reason, now, spared) in [
+    fn detects_stale_disruptions() {
+        for (phase, deleting, reason, now, stale) in [
             ("Running", false, "PreemptionByScheduler", 120, true),
             ("Running", false, "PreemptionByScheduler", 119, false),
             ("Running", true, "PreemptionByScheduler", 120, false),
@@ -150,15 +157,15 @@ mod tests {
         ] {
             let mut pod = Arc::unwrap_or_clone(pod("p", "n", phase, deleting, 0, ""));
             let (type_, status, reason) = ("DisruptionTarget".into(), "True".into(), Some(reason.into()));
-            let mark = PodCondition { type_, status, reason, last_transition_time: Some(Time(at(0))), ..PodCondition::default() };
-            pod.status.as_mut().unwrap().conditions = Some(vec![mark]);
-            assert_eq!(is_spared(&pod, at(now)), spared, "{pod:?} {now}");
+            let target = PodCondition { type_, status, reason, last_transition_time: Some(Time(at(0))), ..PodCondition::default() };
+            pod.status.as_mut().unwrap().conditions = Some(vec![target]);
+            assert_eq!(has_stale_disruption(&pod, at(now)), stale, "{pod:?} {now}");
         }
     }
 
     #[test]
-    fn who_is_removed() {
-        let all = [
+    fn selects_pods_to_delete() {
+        let all_pods = [
             pod("fine", "n", "Running", false, 1, ""),
             pod("lost", "gone", "Running", false, 1, ""),
             pod("lost-ended", "gone", "Succeeded", false, 9, ""),
@@ -167,20 +174,20 @@ mod tests {
             pod("waiting", "", "Pending", false, 1, ""),
             pod("stopping", "n", "Running", true, 1, ""),
             pod("off", "off", "Running", true, 1, ""),
-            pod("off-not-told", "off", "Running", false, 1, ""),
+            pod("off-not-deleted", "off", "Running", false, 1, ""),
             pod("old", "n", "Succeeded", false, 3, ""),
             pod("older", "n", "Failed", false, 2, ""),
             pod("evicted", "n", "Failed", false, 8, "Evicted"),
         ];
         let nodes: BTreeSet<String> = ["n".to_owned(), "off".to_owned()].into();
         let off = ["off".to_owned()].into();
-        let set_back = missing(&all, &nodes, &missing(&all, &nodes, &BTreeMap::new(), at(40)), at(20));
+        let set_back = track_missing_nodes(&all_pods, &nodes, &track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(40)), at(20));
         assert!(!set_back.is_empty() && set_back.values().all(|since| *since == at(20)));
-        let mut since = missing(&all, &nodes, &BTreeMap::new(), at(0));
+        let mut since = track_missing_nodes(&all_pods, &nodes, &BTreeMap::new(), at(0));
         since.insert("just-gone".into(), at(1));
-        let since = missing(&all, &nodes, &since, at(40));
+        let since = track_missing_nodes(&all_pods, &nodes, &since, at(40));
         let removed: Vec<(String, Cause, bool)> =
-            collect(&all, &nodes, &off, &since, 2, at(40)).into_iter().map(|r| (r.pod.uid, r.cause, r.fail_first)).collect();
+            collect(&all_pods, &nodes, &off, &since, 2, at(40)).into_iter().map(|r| (r.pod.uid, r.cause, r.fail_first)).collect();
         let expected = [
             ("lost", Cause::NodeGone, true),
             ("lost-ended", Cause::NodeGone, false),
@@ -193,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn out_of_service_takes_a_taint_and_a_node_that_is_not_ready() {
+    fn out_of_service_requires_taint_and_not_ready() {
         let node = |name: &str, ready: &str, key: &str| -> Node {
             let ready = serde_json::json!({"type": "Ready", "status": ready});
             let taints = serde_json::json!([{"key": key, "effect": "NoExecute", "value": "nodeshutdown"}]);
@@ -203,7 +210,7 @@ mod tests {
             .unwrap()
         };
         let nodes = [
-            node("well", "True", node::OUT_OF_SERVICE),
+            node("healthy", "True", node::OUT_OF_SERVICE),
             node("off", "Unknown", node::OUT_OF_SERVICE),
             node("lost", "Unknown", node::UNREACHABLE),
         ];

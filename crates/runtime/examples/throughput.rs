@@ -1,6 +1,7 @@
-//! Measures containers per second (busybox `true`, own namespaces, cgroups, seccomp), to compare with the table in stack.md.
+//! Measures containers per second (busybox `true` with namespaces, cgroups and seccomp), for
+//! comparison with the table in stack.md.
 //!
-//! In: the shim program, the number of containers, how many at a time, `host` or `own` network. Out: one line. Never: a test.
+//! Usage: `throughput SHIM COUNT CONCURRENCY host|own`
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)]
 
 use std::{path::PathBuf, sync::Arc, time::Instant};
@@ -14,7 +15,7 @@ use piecework_runtime::{
 async fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let [_, shim, count, parallel, network] = &arguments[..] else {
-        panic!("usage: throughput SHIM COUNT AT-A-TIME host|own (with /tmp/runtime/busybox from the tests)")
+        panic!("usage: throughput SHIM COUNT CONCURRENCY host|own (with /tmp/runtime/busybox from the tests)")
     };
     let (count, parallel): (usize, usize) = (count.parse().unwrap(), parallel.parse().unwrap());
     let root = PathBuf::from(format!("/tmp/runtime/throughput-{}", std::process::id()));
@@ -30,7 +31,7 @@ async fn main() {
         let (runtime, permits, root) = (runtime.clone(), permits.clone(), root.clone());
         tasks.push(tokio::spawn(async move {
             let _permit = permits.acquire().await.unwrap();
-            one(&runtime, &root, number, own_network).await
+            run_container(&runtime, &root, number, own_network).await
         }));
     }
     let mut phases = [0.0; 4];
@@ -49,8 +50,8 @@ async fn main() {
     std::fs::remove_dir_all(root).unwrap();
 }
 
-/// One sandbox with one container; seconds per phase.
-async fn one(runtime: &LinuxRuntime, root: &std::path::Path, number: usize, own_network: bool) -> [f64; 4] {
+/// Runs one container in a new sandbox and returns the seconds spent in each phase.
+async fn run_container(runtime: &LinuxRuntime, root: &std::path::Path, number: usize, own_network: bool) -> [f64; 4] {
     let sandbox = format!("p{number}");
     let mut clock = Instant::now();
     let mut lap = || {

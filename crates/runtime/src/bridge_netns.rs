@@ -1,10 +1,7 @@
-//! Sockets that Pods reach, or that reach Pods. Without root the Pods' bridge lies in a network namespace of its own, apart from the
-//! machine's.
+//! Creates sockets in the network namespace of the Pod bridge.
 //!
-//! In: the namespace, told once when the process starts; addresses. Out: sockets made where they work. Never: a thread that stays in the
-//! other namespace.
-//!
-//! As root there is one side only, and everything here is what it is anywhere else.
+//! In rootless mode the bridge has its own namespace, registered once at startup. Threads enter it
+//! only temporarily. As root, these functions create ordinary sockets.
 
 use std::{
     fs::File,
@@ -19,71 +16,83 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use crate::{forwarding::AddressRange, listener, namespace_scope};
 
-struct Side {
+struct BridgeNamespace {
     namespace: File,
-    /// The Pods' addresses, once they are chosen.
-    pods: RwLock<Option<AddressRange>>,
+    /// The Pod address range, once known.
+    pod_range: RwLock<Option<AddressRange>>,
 }
 
-static OTHER: OnceLock<Side> = OnceLock::new();
+static BRIDGE: OnceLock<BridgeNamespace> = OnceLock::new();
 
-/// From now on Pods are behind this network namespace.
-pub(crate) fn is_behind(namespace: File) {
-    // A process moves once.
-    let _ = OTHER.set(Side { namespace, pods: RwLock::default() });
+/// Registers the network namespace that contains the bridge.
+pub(crate) fn set_namespace(namespace: File) {
+    // This happens once per process.
+    let _ = BRIDGE.set(BridgeNamespace { namespace, pod_range: RwLock::default() });
 }
 
 /// Whether the Pods' bridge is in another network namespace than this process.
-pub(crate) fn is_apart() -> bool {
-    OTHER.get().is_some()
+pub(crate) fn is_separate() -> bool {
+    BRIDGE.get().is_some()
 }
 
-/// Pods have addresses of this range.
-pub(crate) fn has(pods: AddressRange) {
-    if let Some(side) = OTHER.get() {
-        *side.pods.write().unwrap_or_else(PoisonError::into_inner) = Some(pods);
+/// Sets the range of Pod addresses.
+pub(crate) fn set_pod_range(pod_range: AddressRange) {
+    if let Some(bridge) = BRIDGE.get() {
+        *bridge.pod_range.write().unwrap_or_else(PoisonError::into_inner) = Some(pod_range);
     }
 }
 
-/// Does something where the bridge is. Blocks.
-pub(crate) fn on<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    match OTHER.get() {
-        Some(side) => within(&side.namespace, work),
+/// Runs `work` in the bridge's network namespace. Blocks.
+pub(crate) fn run<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    match BRIDGE.get() {
+        Some(bridge) => run_in(&bridge.namespace, work),
         None => work(),
     }
 }
 
-/// Does something in the network namespace behind this file. Blocks.
-pub(crate) fn within<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    namespace_scope::make(&["net"], || {
+/// Runs `work` in the given network namespace. Blocks.
+pub(crate) fn run_in<T: Send>(namespace: &File, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    namespace_scope::run(&["net"], || {
         setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)?;
         work()
     })?
 }
 
-/// Listens on an address of the bridge.
+/// Binds a TCP listener to a bridge address.
+///
+/// # Errors
+///
+/// Fails if the namespace cannot be entered or the address cannot be bound.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    TcpListener::from_std(on(|| listener::bind_std(address))?)
+    TcpListener::from_std(run(|| listener::bind_std(address))?)
 }
 
-/// Takes datagrams for an address of the bridge.
-pub async fn receive(address: SocketAddr) -> io::Result<UdpSocket> {
-    if !is_apart() {
+/// Binds a UDP socket to a bridge address.
+///
+/// # Errors
+///
+/// Fails if the namespace cannot be entered or the address cannot be bound.
+pub async fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    if !is_separate() {
         return UdpSocket::bind(address).await;
     }
-    let socket = on(|| std::net::UdpSocket::bind(address))?;
+    let socket = run(|| std::net::UdpSocket::bind(address))?;
     socket.set_nonblocking(true)?;
     UdpSocket::from_std(socket)
 }
 
-/// Connects to a Pod, or to anybody else: `host:port`.
+/// Connects to `host:port`, from the bridge's namespace if the host is a Pod IP.
+///
+/// # Errors
+///
+/// Fails if name resolution, entering the namespace or connecting fails.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let pods = OTHER.get().and_then(|side| *side.pods.read().unwrap_or_else(PoisonError::into_inner));
-    let (Some(pods), Ok(address)) = (pods, authority.parse::<SocketAddr>()) else { return TcpStream::connect(authority).await };
-    if !matches!(address.ip(), IpAddr::V4(ip) if pods.contains(ip)) {
+    let pod_range = BRIDGE.get().and_then(|bridge| *bridge.pod_range.read().unwrap_or_else(PoisonError::into_inner));
+    let (Some(pod_range), Ok(address)) = (pod_range, authority.parse::<SocketAddr>()) else { return TcpStream::connect(authority).await };
+    if !matches!(address.ip(), IpAddr::V4(ip) if pod_range.contains(ip)) {
         return TcpStream::connect(address).await;
     }
-    // Only the socket is made there: a Pod that does not answer keeps no thread.
-    let socket = tokio::task::spawn_blocking(|| on(TcpSocket::new_v4)).await.map_err(io::Error::other)??;
+    // Only create the socket in the namespace, so an unresponsive Pod does not tie up a thread.
+    let socket = tokio::task::spawn_blocking(|| run(TcpSocket::new_v4)).await.map_err(io::Error::other)??;
     socket.connect(address).await
 }

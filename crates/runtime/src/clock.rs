@@ -1,6 +1,5 @@
-//! The clocks of this crate: start, finish and log times come from the kernel of the node.
-//!
-//! In: nothing. Out: timestamps, and instants to wait by. Never: a long wait by a timestamp; these are only recorded.
+//! Clock access for this crate. Wall-clock timestamps are for records and logs, and monotonic
+//! instants are for timeouts.
 
 use std::time::Instant;
 
@@ -12,7 +11,7 @@ pub(crate) fn now() -> Timestamp {
     Timestamp::now()
 }
 
-/// Of a clock that nobody sets.
+/// Returns the current monotonic time.
 #[allow(clippy::disallowed_methods)] // a shim has no tokio
 pub(crate) fn instant() -> Instant {
     Instant::now()

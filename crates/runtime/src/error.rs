@@ -1,29 +1,30 @@
-//! Why a runtime call failed.
-//!
-//! In: system errors with the step that met them. Out: one type with a text that a person can act on.
-//! Never: wraps a container's own failure; that is an `Exit`.
+//! The error type of runtime calls. A container's own failure is reported as an `Exit` instead.
 
 /// Failure of a runtime call (not of a container).
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The sandbox or container does not exist.
     #[error("no such sandbox or container: {0}")]
     NotFound(String),
-    /// What the machine lacks and what to do about it (missing privileges, nft, kernel features).
+    /// The host lacks a requirement (privileges, `nft`, a kernel feature). The message says how to
+    /// fix it.
     #[error("{0}")]
     Unsupported(String),
+    /// A system call failed during the operation that `context` describes.
     #[error("{context}: {source}")]
     Io {
         context: String,
         #[source]
         source: std::io::Error,
     },
+    /// Any other failure.
     #[error("{0}")]
     Failed(String),
 }
 
 impl Error {
-    /// Whether descriptors or room on a disk have run out, or the disk fails.
-    pub(crate) fn may_pass(&self) -> bool {
+    /// Returns whether the cause is file descriptor exhaustion or a full or failing disk.
+    pub(crate) fn is_transient(&self) -> bool {
         use libc::{EDQUOT, EIO, EMFILE, ENFILE, ENOSPC, EROFS};
         matches!(self, Error::Io { source, .. } if matches!(source.raw_os_error(), Some(EMFILE | ENFILE | ENOSPC | EDQUOT | EIO | EROFS)))
     }

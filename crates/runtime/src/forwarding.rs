@@ -1,7 +1,7 @@
-//! What is delivered where: virtual addresses of Services, ports of the machine. Plain values, without a Kubernetes type.
+//! Forwarding rules for Service IPs, node ports and host ports.
 //!
-//! In: written by the node agent. Out: read by the runtime that puts them into the machine's packet filter.
-//! Never: a name, an address that is still to be chosen; IPv6 (Pods have IPv4 addresses only).
+//! The node agent builds these values and the runtime programs them into nftables. They contain
+//! only resolved IPv4 addresses and no Kubernetes types.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,8 +10,8 @@ use std::{
     str::FromStr,
 };
 
-/// Longest prefix of a network that Pods can be in, in bits: one with two addresses beside its own and the broadcast address.
-pub const LONGEST_POD_PREFIX: u8 = 30;
+/// The longest prefix of a Pod network, in bits. It leaves two usable addresses.
+pub const MAX_POD_PREFIX_LEN: u8 = 30;
 
 /// Transport protocols that have ports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +22,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As nftables and `/etc/protocols` write it.
+    /// Returns the name used by nftables and `/etc/protocols`.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Tcp => "tcp",
@@ -32,7 +32,7 @@ impl Protocol {
     }
 }
 
-/// A contiguous range of addresses, `10.96.0.0/12`.
+/// An IPv4 CIDR range, such as `10.96.0.0/12`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddressRange {
     network: Ipv4Addr,
@@ -40,9 +40,11 @@ pub struct AddressRange {
 }
 
 impl AddressRange {
-    pub const EVERYTHING: AddressRange = AddressRange { network: Ipv4Addr::UNSPECIFIED, prefix: 0 };
+    /// `0.0.0.0/0`.
+    pub const ALL: AddressRange = AddressRange { network: Ipv4Addr::UNSPECIFIED, prefix: 0 };
 
-    /// The range that `address` is in; bits behind the prefix do not count. `None`: the prefix is longer than an address.
+    /// Creates the range containing `address`, clearing the host bits. Returns `None` if `prefix`
+    /// exceeds 32.
     pub fn new(address: Ipv4Addr, prefix: u8) -> Option<Self> {
         let range = AddressRange { network: address, prefix };
         (prefix <= 32).then(|| AddressRange { network: Ipv4Addr::from(u32::from(address) & range.mask()), prefix })
@@ -52,28 +54,31 @@ impl AddressRange {
         u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
     }
 
-    /// First address and mask, as numbers.
+    /// Returns the network address and the netmask as integers.
     pub fn bits(&self) -> (u32, u32) {
         (u32::from(self.network), self.mask())
     }
 
+    /// Returns whether `address` is in the range.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
         u32::from(address) & self.mask() == u32::from(self.network)
     }
 
+    /// Returns the prefix length in bits.
     pub fn prefix(&self) -> u8 {
         self.prefix
     }
 
-    /// Whether some address is in both.
+    /// Returns whether the ranges share an address.
     pub fn overlaps(&self, other: AddressRange) -> bool {
         let mask = self.mask() & other.mask();
         u32::from(self.network) & mask == u32::from(other.network) & mask
     }
 
-    /// The `number`th address, counted from the network's own, which is 0. `None`: it is outside.
-    pub fn address(&self, number: u32) -> Option<Ipv4Addr> {
-        (number & self.mask() == 0).then(|| Ipv4Addr::from(u32::from(self.network) | number))
+    /// Returns the address at offset `index` from the network address, or `None` if it is out of
+    /// range.
+    pub fn address(&self, index: u32) -> Option<Ipv4Addr> {
+        (index & self.mask() == 0).then(|| Ipv4Addr::from(u32::from(self.network) | index))
     }
 }
 
@@ -87,10 +92,10 @@ impl fmt::Display for AddressRange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseAddressRangeError {
     /// The input is not in IPv4 CIDR notation.
-    #[error("{0:?} is not a range of IPv4 addresses: write 10.96.0.0/12")]
+    #[error("{0:?} is not an IPv4 CIDR range such as 10.96.0.0/12")]
     Syntax(String),
     /// The address is not the first one of its range.
-    #[error("{input} has bits behind its prefix: did you mean {range}?")]
+    #[error("{input} has host bits set: did you mean {range}?")]
     HostBitsSet { input: String, range: AddressRange },
 }
 
@@ -106,76 +111,80 @@ impl FromStr for AddressRange {
     }
 }
 
-/// The Pods' network of one machine.
+/// A node's Pod network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PodNetwork {
-    /// The machine's own address in it.
+    /// The host's address on this network.
     pub gateway: Ipv4Addr,
-    /// Addresses of Pods.
+    /// The range that Pod IPs are allocated from.
     pub range: AddressRange,
 }
 
-/// Where a Pod can connect to without anything being there.
+/// The virtual IP, protocol and port of a Service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Virtual {
+pub struct ServiceAddress {
     pub address: Ipv4Addr,
     pub protocol: Protocol,
     pub port: u16,
 }
 
-/// Who answers.
+/// The endpoints behind a Service port.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Delivery {
-    /// Each new connection goes to one of these by chance; without any it is refused.
+pub struct ServiceBackends {
+    /// Each new connection goes to a random endpoint. If there are none, it is rejected.
     pub endpoints: Vec<SocketAddrV4>,
-    /// A client that comes back within so many seconds meets the same endpoint again, as long as that is in the list.
-    pub sticky_seconds: Option<u32>,
+    /// Session affinity timeout. A client that reconnects within it gets the same endpoint, if that
+    /// still exists.
+    pub affinity_seconds: Option<u32>,
 }
 
-/// Whose connections to a Service meet endpoints of this machine only. Without any there, they get no answer.
+/// The traffic of a Service that is restricted to node-local endpoints. It is dropped if there are
+/// none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct OnlyHere {
-    /// Those of the Service's endpoints that are on this machine.
+pub struct LocalTraffic {
+    /// The Service's endpoints on this node.
     pub endpoints: Vec<SocketAddrV4>,
-    /// What Pods send to the Service's address.
+    /// Restricts traffic from Pods to the Service IP.
     pub from_pods: bool,
-    /// What comes to its node port from outside, but for this machine itself and its Pods. It keeps its sender's address.
+    /// Restricts node port traffic from outside this node and its Pods, and preserves its source
+    /// address.
     pub from_outside: bool,
 }
 
-/// A port of the machine that leads to a Pod.
+/// A host port that is forwarded to a Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
-    /// `None`: every address of the machine, except those of its loopback.
+    /// `None` matches all non-loopback host addresses.
     pub address: Option<Ipv4Addr>,
     pub protocol: Protocol,
     pub port: u16,
 }
 
-/// Everything that is to be delivered on one machine.
+/// The complete forwarding configuration of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forwarding {
-    /// What Pods send into this range and no service takes is refused, rather than sent out of the machine.
-    pub virtual_range: Option<AddressRange>,
-    /// For connections from Pods only: the machine's own and others' are left alone, unless they come to one of `node_ports`.
-    pub services: BTreeMap<Virtual, Delivery>,
+    /// Pod traffic to this range that matches no Service is rejected instead of leaving the node.
+    pub service_range: Option<AddressRange>,
+    /// Applies to connections from Pods. Other connections match only through `from_host` or
+    /// `node_ports`.
+    pub services: BTreeMap<ServiceAddress, ServiceBackends>,
     /// The `services` that are also reachable from the host's network, for `hostNetwork` Pods.
-    pub from_host: BTreeSet<Virtual>,
-    /// Of some of `services`, and their node ports.
-    pub only_here: BTreeMap<Virtual, OnlyHere>,
-    /// For connections from anywhere to an address of the machine.
+    pub from_host: BTreeSet<ServiceAddress>,
+    /// Local traffic policies of `services` and their node ports.
+    pub local_traffic: BTreeMap<ServiceAddress, LocalTraffic>,
+    /// Applies to connections from any source to a host address.
     pub host_ports: BTreeMap<HostPort, SocketAddrV4>,
-    /// Ports that every address of the machine has, except those of its loopback, for one of `services` with endpoints.
-    pub node_ports: BTreeMap<(Protocol, u16), Virtual>,
-    /// Networks of Pods on other machines: what goes there keeps its Pod's address.
+    /// Maps ports on all non-loopback host addresses to `services` that have endpoints.
+    pub node_ports: BTreeMap<(Protocol, u16), ServiceAddress>,
+    /// The Pod networks of other nodes. Traffic to them is not masqueraded.
     pub pod_networks: BTreeSet<AddressRange>,
 }
 
-/// A way to Pods on another machine of the same network.
+/// A route to the Pod network of another node on the same link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodRoute {
     pub pods: AddressRange,
-    /// The other machine.
+    /// The other node's address.
     pub gateway: Ipv4Addr,
 }
 
@@ -193,9 +202,9 @@ mod tests {
         for (address, inside) in [([10, 96, 0, 0], true), ([10, 111, 255, 255], true), ([10, 112, 0, 0], false), ([11, 96, 0, 1], false)] {
             assert_eq!(range.contains(address.into()), inside, "{address:?}");
         }
-        for (other, meets) in [("10.96.4.0/22", true), ("10.0.0.0/8", true), ("10.112.0.0/12", false), ("0.0.0.0/0", true)] {
+        for (other, overlaps) in [("10.96.4.0/22", true), ("10.0.0.0/8", true), ("10.112.0.0/12", false), ("0.0.0.0/0", true)] {
             let other: AddressRange = other.parse().unwrap();
-            assert_eq!((range.overlaps(other), other.overlaps(range)), (meets, meets), "{other}");
+            assert_eq!((range.overlaps(other), other.overlaps(range)), (overlaps, overlaps), "{other}");
         }
         let all: AddressRange = "0.0.0.0/0".parse().unwrap();
         assert!(all.contains(Ipv4Addr::BROADCAST));

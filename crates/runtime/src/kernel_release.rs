@@ -1,16 +1,14 @@
-//! Which Linux this is.
-//!
-//! In: the kernel's own word, or a text like it. Out: numbers that compare. Never: a guess from a distribution's suffix.
+//! Parses kernel versions, ignoring distribution suffixes.
 
 /// Major and minor.
 pub type Version = (u32, u32);
 
-/// Of the running kernel; None when it does not say.
-pub fn running() -> Option<Version> {
+/// Returns the version of the running kernel, if it can be read.
+pub fn current() -> Option<Version> {
     parse(&std::fs::read_to_string("/proc/sys/kernel/osrelease").ok()?)
 }
 
-/// Of `6.1.0-13-amd64`, `5.12-rc1` or `5`.
+/// Parses a release such as `6.1.0-13-amd64`, `5.12-rc1` or `5`.
 pub fn parse(release: &str) -> Option<Version> {
     let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next().and_then(Result::ok).unwrap_or(0)))

@@ -59,81 +59,162 @@ pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{ContainerSpec, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp, Security};
 pub use status::{ContainerState, ContainerStatus, Exit, SandboxStatus, SandboxUsage};
 
-/// For `Runtime::signal_container` of a runtime with images of its own: the stop signal of the image that the container was made from.
-pub const SIGNAL_OF_IMAGE: i32 = 0;
+/// Makes [`Runtime::signal_container`] send the image's stop signal. Only for runtimes that manage
+/// their own images.
+pub const IMAGE_STOP_SIGNAL: i32 = 0;
 
-/// What the node agent asks of a machine. Every call may be repeated after a crash of the caller.
+/// The container runtime interface used by the node agent. Every call is safe to repeat after the
+/// caller crashes.
 #[async_trait::async_trait]
 pub trait Runtime: Send + Sync + 'static {
-    /// Name and version for `nodeInfo.containerRuntimeVersion`, e.g. `piecework://0.1.0`.
+    /// Returns the name and version for `nodeInfo.containerRuntimeVersion`, e.g.
+    /// `piecework://0.1.0`.
     fn version(&self) -> String;
-    /// Why no container could be started now, if that is so.
-    async fn obstacle(&self) -> Option<String> {
+    /// Returns why containers cannot be started right now, or `None` if the runtime is ready.
+    async fn not_ready_reason(&self) -> Option<String> {
         None
     }
-    /// Idempotent per id.
+    /// Creates a sandbox. Idempotent per ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if its cgroup, namespaces, network or files cannot be set up.
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error>;
-    /// Kills what still runs in it, removes containers, network, cgroups, mounts. Idempotent.
+    /// Kills the sandbox's processes and removes its containers, network, cgroups and mounts.
+    /// Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a resource cannot be removed.
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error>;
-    /// The intent is on disk before anything runs; a second call with the same id never starts a second process.
-    /// Returns when the process runs, or has ended already, or could not be started (`Exited` with `start_error`).
+    /// Starts a container and returns once it is running, has exited or has failed to start
+    /// (`Exited` with `start_error`).
+    ///
+    /// The intent is persisted first, so a second call with the same ID never starts a second
+    /// process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the sandbox does not exist or the start could not be attempted.
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error>;
-    /// Resolves when the container has ended, also for containers started before the agent was restarted. No polling.
+    /// Waits for a container to exit, including one started before the agent restarted.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if the container does not exist.
     async fn wait_container(&self, id: &str) -> Result<Exit, Error>;
-    /// Signals the container's first process; Ok when it has ended already.
+    /// Signals the container's init process. Succeeds if it has already exited.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the container does not exist or the signal cannot be sent.
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error>;
-    /// Runs another program in a running container, confined as the container is. Returns when the program runs; `Error::Failed` says why
-    /// it cannot, `Error::NotFound` that the container does not run.
+    /// Starts a process in a running container, with the container's security settings.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if the container is not running and [`Error::Failed`] if the
+    /// process cannot be started.
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error>;
-    /// Whether a process of `attach` ends by itself when its input has, unless the container reads only once.
+    /// Returns whether an `attach` session ends when its stdin closes, for containers without
+    /// `stdinOnce`.
     fn detaches_after_input(&self) -> bool {
         false
     }
-    /// Joins the container's own program: its output from now on, and its input if `stdin` and the container has one. The process's end is
-    /// that of the container, told as 0; dropping it detaches. `Error::NotFound`: the container does not run.
+    /// Attaches to the container's future output and, if `stdin` is set and the container has one,
+    /// to its stdin.
+    ///
+    /// The returned process reports exit code 0 when the container exits. Dropping it detaches.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if the container is not running and [`Error::Unsupported`] if
+    /// the runtime cannot attach.
     async fn attach(&self, _id: &str, _stdin: bool) -> Result<Process, Error> {
         Err(Error::Unsupported(format!("{} cannot attach to containers", self.version())))
     }
-    /// Connects to a TCP port as a process in the sandbox would: on its loopback, else on the Pod's address.
+    /// Connects to a TCP port from inside the sandbox, trying loopback and then the Pod IP.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the sandbox does not exist or the connection fails.
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error>;
-    /// The directory with what a running container has written over its image. `None`: it does not run, or there is no such thing.
-    async fn written_files(&self, _id: &str) -> Result<Option<std::path::PathBuf>, Error> {
+    /// Returns the directory of a container's writable layer, or `None` if it has none or is not
+    /// running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the container's state cannot be read.
+    async fn writable_layer(&self, _id: &str) -> Result<Option<std::path::PathBuf>, Error> {
         Ok(None)
     }
-    /// What a sandbox's processes use. `None`: it is not there, or this runtime cannot tell.
+    /// Returns a sandbox's resource usage, or `None` if it does not exist or the runtime does not
+    /// track usage.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup statistics cannot be read.
     async fn usage(&self, _sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         Ok(None)
     }
-    /// The network that Pods get their addresses from, made if need be outside of `kept_free`. `None`: this runtime has no network of its
-    /// own.
-    async fn pod_network(&self, _kept_free: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    /// Returns the Pod network, creating it outside `reserved` if needed, or `None` if the runtime
+    /// does not manage one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the network cannot be set up.
+    async fn pod_network(&self, _reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
         Ok(None)
     }
-    /// Settles which network that will be, before anything is made: `wanted` if it is said, else the one of before, else a free one that
-    /// `salt` picks; outside of `kept_free` and `taken`. A network with Pods in it is not given up for another. `None`: this runtime has no
-    /// network of its own.
+    /// Selects the Pod network without creating it. Returns `None` if the runtime does not manage
+    /// one.
+    ///
+    /// Prefers `requested`, then the previous network, then a free one picked by `salt`, avoiding
+    /// `reserved` and `taken`. A network that still has Pods is kept.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the requested range is unusable or no range is free.
     async fn choose_network(
         &self,
-        _wanted: Option<AddressRange>,
+        _requested: Option<AddressRange>,
         _salt: u64,
-        _kept_free: AddressRange,
+        _reserved: AddressRange,
         _taken: &[AddressRange],
     ) -> Result<Option<AddressRange>, Error> {
         Ok(None)
     }
-    /// Sends what is for Pods elsewhere to their machines, and nowhere else any more. Out: those that cannot be reached so, and why.
+    /// Replaces the routes to other nodes' Pod networks. Returns the routes that could not be
+    /// added, with reasons.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the routing table cannot be accessed.
     async fn route(&self, _routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         Ok(Vec::new())
     }
-    /// Delivers as `forwarding` says, instead of what was said before. `Unsupported` when the machine lacks something for it.
+    /// Replaces the forwarding rules.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Unsupported`] if the host lacks a required tool or kernel feature.
     async fn forward(&self, _forwarding: &Forwarding) -> Result<(), Error> {
         Ok(())
     }
-    /// Brings back what `forward` has made, if somebody has taken it away.
+    /// Reinstalls the rules from `forward` if another process removed them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the rules cannot be applied.
     async fn restore_forwarding(&self) -> Result<(), Error> {
         Ok(())
     }
-    /// All sandboxes and containers on this machine under this data directory, from disk: what survives a restart. A container whose
-    /// start is under way may be missing; `start_container` finds it.
+    /// Lists this data directory's sandboxes and containers from persistent state.
+    ///
+    /// A container that is still starting may be missing; `start_container` finds it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state cannot be read.
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error>;
 }

@@ -1,19 +1,22 @@
-//! TCP listeners that a crowd may connect to at once.
+//! TCP listeners with the maximum accept backlog (`net.core.somaxconn`).
 //!
-//! In: an address. Out: a listener with the longest queue that the kernel allows (`net.core.somaxconn`). Never: the libraries' queue of
-//! 128: of a larger crowd the kernel makes some try again seconds later, and resets a few.
+//! With the usual default of 128, a burst of connections causes SYN retransmits and resets.
 
 use std::{io, net::SocketAddr};
 
 use nix::sys::socket::{Backlog, listen};
 use tokio::net::TcpListener;
 
-/// In the network namespace of this thread. Port 0: a free one.
+/// Binds a listener in the current network namespace. Port 0 selects a free port.
+///
+/// # Errors
+///
+/// Fails if the address cannot be bound.
 pub fn bind(address: impl Into<SocketAddr>) -> io::Result<TcpListener> {
     TcpListener::from_std(bind_std(address.into())?)
 }
 
-/// For a thread that has no runtime.
+/// Like [`bind`], for threads without a Tokio runtime.
 pub(crate) fn bind_std(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(address)?;
     listen(&listener, Backlog::MAXALLOWABLE)?;
@@ -26,12 +29,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_crowd_of_connections_can_wait_to_be_accepted() {
+    async fn backlog_holds_a_burst_of_connections() {
         let listener = bind((std::net::Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
         let address = listener.local_addr().expect("it is bound");
         let allowed = std::fs::read_to_string("/proc/sys/net/core/somaxconn").ok().and_then(|text| text.trim().parse().ok());
-        // Nobody accepts, so one for which there is no room would wait for ever.
+        // Nothing accepts, so a connection beyond the backlog would time out.
         let connect = |_| std::net::TcpStream::connect_timeout(&address, std::time::Duration::from_secs(60));
-        (0..allowed.unwrap_or(usize::MAX).min(300)).map(connect).collect::<Result<Vec<_>, _>>().expect("there is room for all");
+        (0..allowed.unwrap_or(usize::MAX).min(300)).map(connect).collect::<Result<Vec<_>, _>>().expect("all connections should fit in the backlog");
     }
 }

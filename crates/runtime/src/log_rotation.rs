@@ -1,6 +1,7 @@
-//! How a container's log is kept short: a full file `NAME` gets the next number as `NAME.N`, an empty one takes its place, the oldest go.
+//! Rotates container logs in the layout that `node::logs::parts` reads.
 //!
-//! In: the path of the file that is written. Out: files as `node::logs::parts` reads them. Never: a moment without the file `NAME`.
+//! A full `NAME` becomes `NAME.N` with the next higher number, and the oldest files are deleted.
+//! `NAME` exists at all times.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -9,22 +10,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Bytes of one file before the next begins (the kubelet's containerLogMaxSize).
+/// The size at which a log is rotated (the kubelet's `containerLogMaxSize`).
 pub const MAX_FILE_BYTES: u64 = 10 << 20;
-/// Files of one log, with the one that is being written (the kubelet's containerLogMaxFiles).
+/// Files per log, including the current one (the kubelet's `containerLogMaxFiles`).
 pub const MAX_FILES: usize = 5;
 
-/// Out: the new file, open for appending. After an error the old one is still the one to write to.
+/// Rotates the log and returns the new file, opened for appending.
 ///
-/// Readers find the full file under its number before another one has its name, so they miss nothing.
+/// The full file gets its numbered name before it is replaced, so readers miss nothing.
+///
+/// # Errors
+///
+/// Fails if a file operation fails. The old file then remains the current one.
 pub fn rotate(path: &Path) -> io::Result<File> {
-    let numbers = rotated(path)?;
-    // First: on a full disk that makes room. Two stay beside these: the full file and the new one.
+    let numbers = list_rotated(path)?;
+    // Delete first to free space on a full disk. The 2 accounts for the full file and the new one.
     for old in numbers.iter().take((numbers.len() + 2).saturating_sub(MAX_FILES)) {
-        fs::remove_file(numbered(path, *old))?;
+        fs::remove_file(rotated_path(path, *old))?;
     }
-    let (full, next) = (numbered(path, numbers.last().map_or(1, |last| last + 1)), path.with_extension("log.next"));
-    // What a rotation that failed has left.
+    let (full, next) = (rotated_path(path, numbers.last().map_or(1, |last| last + 1)), path.with_extension("log.next"));
+    // Left over if an earlier rotation failed.
     let _ = fs::remove_file(&next);
     let file = OpenOptions::new().append(true).create_new(true).mode(0o640).open(&next)?;
     fs::hard_link(path, &full)?;
@@ -35,19 +40,24 @@ pub fn rotate(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-pub fn numbered(path: &Path, number: u64) -> PathBuf {
+/// Returns `path` with the suffix `.number`.
+pub fn rotated_path(path: &Path, number: u64) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{number}"));
     PathBuf::from(name)
 }
 
-/// Numbers of the files that are full, ascending.
-pub fn rotated(path: &Path) -> io::Result<Vec<u64>> {
-    let own = path.file_name().unwrap_or_default().to_string_lossy();
+/// Returns the numbers of the rotated files in ascending order.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be read.
+pub fn list_rotated(path: &Path) -> io::Result<Vec<u64>> {
+    let base_name = path.file_name().unwrap_or_default().to_string_lossy();
     let mut numbers = Vec::new();
     for entry in fs::read_dir(path.parent().unwrap_or(Path::new(".")))? {
         let name = entry?.file_name();
-        numbers.extend(name.to_str().and_then(|name| name.strip_prefix(&*own)?.strip_prefix('.')?.parse::<u64>().ok()));
+        numbers.extend(name.to_str().and_then(|name| name.strip_prefix(&*base_name)?.strip_prefix('.')?.parse::<u64>().ok()));
     }
     numbers.sort_unstable();
     Ok(numbers)

@@ -1,6 +1,4 @@
-//! The mounts that this process sees (proc(5), `/proc/PID/mountinfo`).
-//!
-//! In: the kernel's text. Out: its lines, taken apart. Never: a path as the kernel writes it, with spaces as `\040`.
+//! Parses the mount table, `/proc/self/mountinfo`. See proc(5).
 
 use std::{
     fs, io,
@@ -11,39 +9,48 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// An entry of the mount table.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mount {
-    /// As the kernel names it.
+    /// The kernel's mount ID.
     pub id: String,
     pub mount_point: PathBuf,
-    /// What is mounted below it appears in other mount namespaces, and the other way round.
+    /// Whether the mount has shared propagation.
     pub shared: bool,
-    /// Of the filesystem, such as `cgroup2`.
+    /// The filesystem type, such as `cgroup2`.
     pub kind: String,
-    /// Of the filesystem, with commas between them.
+    /// The comma-separated superblock options.
     pub options: String,
 }
 
-/// Of this process, now.
+/// Returns this process's mounts.
+///
+/// # Errors
+///
+/// Fails if the mount table cannot be read.
 pub fn current() -> io::Result<Vec<Mount>> {
-    Ok(parse(&text()?).collect())
+    Ok(parse(&read_mountinfo()?).collect())
 }
 
-/// As the kernel writes it. Anybody's mount may have a name that is no UTF-8.
-pub(crate) fn text() -> io::Result<String> {
+/// Reads the mount table lossily, because any mount point may be invalid UTF-8.
+pub(crate) fn read_mountinfo() -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned())
 }
 
-/// The one that a path lies on.
-pub fn of(path: &Path) -> io::Result<Mount> {
-    let place = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
-    let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", place.as_raw_fd()))?;
-    let id = facts.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
+/// Returns the mount that contains `path`.
+///
+/// # Errors
+///
+/// Fails if the path cannot be opened or its mount is not in this namespace.
+pub fn find_containing(path: &Path) -> io::Result<Mount> {
+    let file = fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
+    let fdinfo = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id = fdinfo.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(str::trim);
     let found = current()?.into_iter().find(|mount| Some(mount.id.as_str()) == id);
-    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "it lies on no mount of this process"))
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the path's mount is not in /proc/self/mountinfo"))
 }
 
-/// A line that is none is left out.
+/// Parses mountinfo text, skipping malformed lines.
 pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
     mountinfo.lines().filter_map(|line| {
         let (left, right) = line.split_once(" - ")?;
@@ -51,8 +58,8 @@ pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
         let mut right = right.split(' ');
         Some(Mount {
             id: (*left.first()?).to_owned(),
-            mount_point: unescaped(left.get(4)?),
-            // Six fields, then as many of these as there are.
+            mount_point: unescape(left.get(4)?),
+            // Optional fields follow the first six.
             shared: left.iter().skip(6).any(|field| field.starts_with("shared:")),
             kind: right.next()?.to_owned(),
             options: right.nth(1).unwrap_or_default().to_owned(),
@@ -60,8 +67,8 @@ pub fn parse(mountinfo: &str) -> impl Iterator<Item = Mount> {
     })
 }
 
-/// Spaces, tabs, line ends and backslashes are written as three octal digits.
-fn unescaped(path: &str) -> PathBuf {
+/// Decodes the octal escapes for spaces, tabs, newlines and backslashes.
+fn unescape(path: &str) -> PathBuf {
     let (mut bytes, mut rest) = (Vec::new(), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
         let digits = after.get(..3).filter(|_| *first == b'\\').and_then(|digits| str::from_utf8(digits).ok());
@@ -85,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_taken_apart() {
+    fn parses_mountinfo() {
         let text = "32 24 0:28 / /sys/fs/cgroup/unified rw,nosuid shared:1 - cgroup2 none rw,nsdelegate\n1 2 3\n\
                     40 24 0:30 / /a\\040b\\134c rw master:7 - tmpfs tmpfs rw\n";
         let found: Vec<Mount> = parse(text).collect();
@@ -103,9 +110,9 @@ mod tests {
     }
 
     #[test]
-    fn the_mount_of_a_path_is_found() {
-        let found = of(Path::new("/proc/self/status")).unwrap();
+    fn finds_mount_of_path() {
+        let found = find_containing(Path::new("/proc/self/status")).unwrap();
         assert_eq!((found.mount_point.as_path(), found.kind.as_str()), (Path::new("/proc"), "proc"));
-        assert_eq!(of(Path::new("/nonexistent")).unwrap_err().kind(), io::ErrorKind::NotFound);
+        assert_eq!(find_containing(Path::new("/nonexistent")).unwrap_err().kind(), io::ErrorKind::NotFound);
     }
 }

@@ -1,25 +1,25 @@
-//! The machine's process numbers, of which each thread takes one too, and how many of them Pods may take.
+//! The host's PID capacity and the share available to Pods. Threads count as PIDs too.
 //!
-//! In: `/proc/sys/kernel`. Out: counts. Never: all of them for Pods: nobody could log in then, and no container be executed in.
+//! Some PIDs are reserved so that logins and `exec` keep working.
 
 use std::fs;
 
-/// One in so many parts of the machine's process numbers is not for Pods. The default threshold of eviction is the same share, so Pods that
-/// have taken all the rest are found.
-const RESERVED_PROCESS_PARTS: i64 = 10;
+/// A tenth of the PIDs is reserved. This matches the default eviction threshold, so Pods that use
+/// up the rest trigger eviction.
+const RESERVED_PID_DIVISOR: i64 = 10;
 
-/// How many there are. Blocks, shortly.
+/// Returns the lower of `pid_max` and `threads-max`. Blocks briefly.
 pub fn capacity() -> Option<i64> {
-    least(["pid_max", "threads-max"].map(|name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default()))
+    min_limit(["pid_max", "threads-max"].map(|name| fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default()))
 }
 
-fn least(texts: [String; 2]) -> Option<i64> {
+fn min_limit(texts: [String; 2]) -> Option<i64> {
     texts.iter().filter_map(|text| text.trim().parse().ok()).min()
 }
 
-/// For all Pods together.
-pub(crate) fn for_pods() -> Option<i64> {
-    capacity().map(|all| all - all / RESERVED_PROCESS_PARTS)
+/// Returns the limit for all Pods combined.
+pub(crate) fn pod_limit() -> Option<i64> {
+    capacity().map(|total| total - total / RESERVED_PID_DIVISOR)
 }
 
 #[cfg(test)]
@@ -27,9 +27,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lower_limit_that_can_be_read_counts() {
+    fn uses_lowest_readable_limit() {
         for (texts, expected) in [(["32768\n", "1000\n"], Some(1000)), (["500\n", ""], Some(500)), (["", ""], None)] {
-            assert_eq!(least(texts.map(str::to_owned)), expected, "{texts:?}");
+            assert_eq!(min_limit(texts.map(str::to_owned)), expected, "{texts:?}");
         }
     }
 }

@@ -1,6 +1,4 @@
-//! Programs that talk to somebody: what runs beside a container's own program, and connections into a sandbox.
-//!
-//! In: what to run. Out: its streams and how it ends. Never: buffers more than the pipes of the system do.
+//! Types for exec, attach and port-forward sessions.
 
 use std::{future::Future, pin::Pin};
 
@@ -9,27 +7,27 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::Error;
 
-/// Another program for a running container; user, environment and working directory are the container's.
+/// A command to run in a container, with the container's user, environment and working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecSpec {
     pub args: Vec<String>,
-    /// false: it reads from /dev/null. With a terminal it always reads from that.
+    /// Whether to connect stdin instead of `/dev/null`. With `tty`, stdin is always the terminal.
     pub stdin: bool,
-    /// A terminal of its own, in which standard output and error are one.
+    /// Allocates a terminal, which merges stdout and stderr.
     pub tty: bool,
-    /// It is killed, with what it has started in its session, when nobody waits for its end any more (`Process::exit` dropped, or the
-    /// caller gone).
-    pub ends_with_caller: bool,
+    /// Kills the process group when `Process::exit` is dropped or the caller dies.
+    #[serde(rename = "ends_with_caller")]
+    pub kill_on_drop: bool,
 }
 
-/// Bytes for a program.
+/// A process's input stream.
 pub type Input = Box<dyn AsyncWrite + Send + Unpin>;
-/// Bytes of a program.
+/// A process's output stream.
 pub type Output = Box<dyn AsyncRead + Send + Unpin>;
 
-/// A program that runs. Dropping its streams closes them, which hangs up a terminal; the program itself goes on, unless it
-/// `ends_with_caller`.
+/// A running process. Dropping it closes its streams and hangs up its terminal, but kills it only
+/// with [`ExecSpec::kill_on_drop`].
 pub struct Process {
     pub stdin: Option<Input>,
     pub stdout: Option<Output>,
@@ -40,9 +38,13 @@ pub struct Process {
     pub exit: Pin<Box<dyn Future<Output = Result<i32, Error>> + Send>>,
 }
 
-/// A program's terminal.
+/// A process's terminal.
 pub trait Terminal: Send + Sync {
-    /// The program gets SIGWINCH.
+    /// Resizes the terminal, which sends SIGWINCH.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the window size cannot be set.
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error>;
 }
 

@@ -1,9 +1,8 @@
-//! What to run: sandboxes (one per Pod) and containers, with every value resolved.
+//! Fully resolved sandbox and container specifications.
 //!
-//! In: written by the node agent. Out: stored as JSON next to the sandbox and read by the shim.
-//! Never: holds Kubernetes objects, references to secrets, or anything still to be looked up outside the image.
-//!
-//! Every structure has defaults, so that a record which an older version wrote can still be read.
+//! The node agent builds them, and the runtime stores them as JSON for the shim. They need no
+//! lookups outside the image. Fields have defaults, so that records from older versions stay
+//! readable.
 
 use std::path::PathBuf;
 
@@ -11,35 +10,36 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, error::Context as _};
 
-/// The shared surroundings of a Pod's containers.
+/// The environment shared by a Pod's containers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SandboxSpec {
-    /// Unique and stable: the Pod's uid.
+    /// The Pod's UID.
     pub id: String,
     pub namespace: String,
     pub name: String,
     pub hostname: String,
-    /// What follows the host name in `/etc/hosts` (`subdomain.namespace.svc.zone`); `None`: the Pod has no name in the DNS.
+    /// The hostname's domain in `/etc/hosts` (`subdomain.namespace.svc.zone`), if the Pod has a DNS
+    /// name.
     pub domain: Option<String>,
-    /// false: the host's network namespace.
+    /// Creates a network namespace instead of using the host's.
     pub own_network: bool,
-    /// The host's process namespace: the containers see and may signal every process of the machine.
+    /// Uses the host's PID namespace, so containers can see and signal all host processes.
     pub host_pid: bool,
-    /// The host's System V IPC and POSIX message queues.
+    /// Uses the host's System V IPC and POSIX message queues.
     pub host_ipc: bool,
-    /// One process namespace for all containers of the Pod. Without effect with `host_pid`.
+    /// Shares one PID namespace among the containers. Ignored with `host_pid`.
     pub share_processes: bool,
-    /// One `/dev/shm` for all containers of the Pod and all their runs; otherwise each run has its own. Without effect with `host_ipc`.
-    /// The `/etc` files are shared under the same condition, also with `host_ipc`.
+    /// Shares `/dev/shm` and the `/etc` files among all containers and their restarts. With
+    /// `host_ipc`, this affects only the `/etc` files.
     pub share_memory: bool,
-    /// One of its containers is privileged.
+    /// Whether any container is privileged.
     pub privileged: bool,
-    /// Kernel parameters of the Pod's own namespaces, `net.ipv4.ip_forward` = `1`.
+    /// Namespaced sysctls, such as `("net.ipv4.ip_forward", "1")`.
     pub sysctls: Vec<(String, String)>,
-    /// Content of `/etc/resolv.conf`; `None`: the host's, without servers on its loopback.
+    /// The content of `/etc/resolv.conf`. Defaults to the host's, without loopback nameservers.
     pub resolv_conf: Option<String>,
-    /// Lines that follow the Pod's own in `/etc/hosts`, without line ends.
+    /// Extra lines for `/etc/hosts`, without newlines.
     pub hosts: Vec<String>,
     /// Limits of the whole Pod (cgroup parent of its containers).
     pub resources: Resources,
@@ -57,11 +57,11 @@ pub struct Resources {
     pub oom_score_adj: Option<i32>,
 }
 
-/// One container to run once.
+/// A single attempt of a container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ContainerSpec {
-    /// Unique per attempt: `<pod uid>/<container name>/<attempt>` flattened by the agent into one path-safe word.
+    /// A path-safe ID that the agent derives from the Pod UID, container name and attempt.
     pub id: String,
     pub sandbox: String,
     pub name: String,
@@ -84,26 +84,29 @@ pub struct ContainerSpec {
     pub image_volumes: Vec<String>,
     /// Override the node's defaults.
     pub rlimits: Vec<Rlimit>,
-    /// false: standard input is /dev/null. Otherwise it is what attached clients send, and nothing without them.
+    /// Connects stdin to attached clients instead of `/dev/null`.
     pub stdin: bool,
-    /// Standard input ends with the first client that was attached to it.
+    /// Closes stdin when the first attached client's input ends.
     pub stdin_once: bool,
-    /// A terminal, in which standard output and error are one.
+    /// Allocates a terminal, which merges stdout and stderr.
     pub tty: bool,
-    /// CRI-format log file; the runtime makes its directory.
+    /// The CRI-format log file. The runtime creates its directory.
     pub log_path: PathBuf,
-    /// Where the termination message is read from in the container; None: not wanted.
+    /// The path of the termination message file in the container, if any.
     pub termination_message_path: Option<String>,
-    /// Something is done as soon as it runs (a post-start hook), so that its start is told also if it ends at once.
-    pub start_matters: bool,
-    /// Id of a running container of the same Pod, into whose process namespace this one comes. With that container it ends.
-    pub sees_processes_of: Option<String>,
+    /// Reports the start even if the container exits immediately, as a `postStart` hook requires.
+    #[serde(rename = "start_matters")]
+    pub always_report_start: bool,
+    /// The ID of a running container in the Pod whose PID namespace to join. This container dies
+    /// with it.
+    #[serde(rename = "sees_processes_of")]
+    pub target_container: Option<String>,
 }
 
 impl ContainerSpec {
-    /// Blocks.
-    pub(crate) fn make_log_directory(&self) -> Result<(), Error> {
-        self.log_path.parent().map_or(Ok(()), std::fs::create_dir_all).context(|| format!("make a place for {}", self.log_path.display()))
+    /// Creates the log file's directory. Blocking.
+    pub(crate) fn create_log_directory(&self) -> Result<(), Error> {
+        self.log_path.parent().map_or(Ok(()), std::fs::create_dir_all).context(|| format!("create the directory of {}", self.log_path.display()))
     }
 }
 
@@ -112,14 +115,16 @@ impl ContainerSpec {
 #[serde(default)]
 pub struct Mount {
     pub source: PathBuf,
-    /// Nobody outside this Pod has the source. Elsewhere programs of two Pods could meet, and hand each other open files of their root
-    /// filesystems.
-    pub of_pod: bool,
-    /// What is mounted instead of all of the source: a path below it, made as a directory where it is missing, never followed out of it.
+    /// Only this Pod can access the source. A shared source would let Pods pass each other rootfs
+    /// fds.
+    #[serde(rename = "of_pod")]
+    pub pod_private: bool,
+    /// Mounts only this path within the source, creating it as a directory if missing. It cannot
+    /// escape the source.
     pub sub_path: Option<String>,
     pub target: String,
     pub read_only: bool,
-    /// Read-only with everything that is mounted below the source.
+    /// Also makes submounts read-only.
     pub recursive_read_only: bool,
     pub propagation: Propagation,
     /// Set-user-id programs and file capabilities have no effect.
@@ -130,13 +135,13 @@ pub struct Mount {
     pub no_exec: bool,
 }
 
-/// Which mounts made later cross between the machine and the container (`mountPropagation`).
+/// Mount propagation between the host and the container (`mountPropagation`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Propagation {
-    /// None.
+    /// No propagation (`rprivate`).
     #[default]
     Private,
-    /// The machine's appear in the container (`rslave`).
+    /// Host mounts appear in the container (`rslave`).
     HostToContainer,
     /// Both ways (`rshared`).
     Bidirectional,
@@ -145,55 +150,57 @@ pub enum Propagation {
 /// One resource limit of a container's processes (`setrlimit(2)`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rlimit {
-    /// As in `getrlimit(2)` without `RLIMIT_`, `CORE`.
+    /// The resource name without `RLIMIT_`, such as `CORE`.
     pub kind: String,
     pub soft: u64,
     pub hard: u64,
 }
 
-/// Departures from the default confinement.
+/// Overrides of the default security settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Security {
     pub read_only_root: bool,
     pub add_capabilities: Vec<String>,
     pub drop_capabilities: Vec<String>,
-    /// All capabilities, all devices, nothing masked or read-only below `/proc` and `/sys`, no filter.
+    /// Grants all capabilities and devices, and disables seccomp and the protection of `/proc` and
+    /// `/sys`.
     pub privileged: bool,
-    /// false: `no_new_privs`, programs cannot gain rights that their caller lacks.
+    /// If false, sets `no_new_privs`.
     pub allow_privilege_escalation: bool,
     /// Nothing below `/proc` is masked or read-only (`procMount: Unmasked`).
     pub unmasked_proc: bool,
     pub seccomp: Seccomp,
-    /// Not the AppArmor profile that a CRI runtime has for all containers. This runtime has none.
+    /// Disables a CRI runtime's default AppArmor profile. The built-in runtime has none.
     pub without_app_armor: bool,
-    /// The groups that the image lists the user in do not count (`supplementalGroupsPolicy: Strict`).
-    pub only_named_groups: bool,
+    /// Ignores the user's group memberships in the image (`supplementalGroupsPolicy: Strict`).
+    #[serde(rename = "only_named_groups")]
+    pub strict_groups: bool,
 }
 
 impl Security {
-    /// Whether it may mount, and do what else takes CAP_SYS_ADMIN.
+    /// Returns whether the container may have `CAP_SYS_ADMIN`.
     pub(crate) fn may_mount(&self) -> bool {
         let admin = |name: &String| ["ALL", "SYS_ADMIN"].contains(&name.to_uppercase().trim_start_matches("CAP_"));
         self.privileged || self.add_capabilities.iter().any(admin)
     }
 
-    /// Whether it could come to a cgroup that it can write to: one that may mount, and one that the filter does not keep from making a user
-    /// namespace in which it may.
+    /// Returns whether the container could mount a writable cgroup, either directly or in a user
+    /// namespace that seccomp lets it create.
     pub(crate) fn may_change_cgroups(&self) -> bool {
         self.may_mount() || self.seccomp != Seccomp::RuntimeDefault
     }
 }
 
-/// Which system calls a container may make.
+/// A container's seccomp profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
-    /// The filter of this runtime.
+    /// The runtime's default filter.
     #[default]
     RuntimeDefault,
-    /// All.
+    /// No filter.
     Unconfined,
-    /// A profile in the OCI format, a JSON file on this machine.
+    /// An OCI-format JSON profile on the host.
     Localhost(PathBuf),
 }
 
@@ -202,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_could_change_a_cgroup() {
+    fn detects_containers_that_can_change_cgroups() {
         let plain = Security::default();
         let with = |name: &str| Security { add_capabilities: vec![name.into()], ..Security::default() };
         let rows = [
@@ -211,7 +218,7 @@ mod tests {
             (with("cap_sys_admin"), true),
             (with("ALL"), true),
             (Security { privileged: true, ..plain.clone() }, true),
-            // It could make a user namespace and mount cgroups there.
+            // It could create a user namespace and mount cgroups there.
             (Security { seccomp: Seccomp::Unconfined, ..plain.clone() }, true),
             (Security { seccomp: Seccomp::Localhost("/profile".into()), ..plain }, true),
         ];

@@ -1,7 +1,4 @@
-//! What runs and how it ended.
-//!
-//! In: records that the shim left on disk. Out: states for the node agent.
-//! Never: guesses; a container whose end nobody recorded says so (`lost`).
+//! Sandbox and container statuses reported to the node agent.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +16,7 @@ pub struct SandboxStatus {
     pub containers: BTreeMap<String, ContainerStatus>,
 }
 
-/// One container.
+/// The status of a container.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ContainerStatus {
     pub id: String,
@@ -30,33 +27,33 @@ pub struct ContainerStatus {
     pub state: ContainerState,
 }
 
-/// Where a container is in its life; one that is being started is not visible yet.
+/// A container's lifecycle state. Containers that are still starting are not reported.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum ContainerState {
     Running { started_at: Timestamp },
     Exited(Exit),
 }
 
-/// What the processes of one sandbox use at this moment.
+/// A sandbox's current resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SandboxUsage {
     /// Processes and threads.
     pub processes: i64,
-    /// Memory that cannot be given back just so (all but inactive pages of files), of all containers and of what is kept in memory for
-    /// them, bytes.
+    /// The Pod's working set in bytes: all charged memory, including tmpfs, minus inactive file
+    /// pages.
     pub memory_bytes: i64,
-    /// The same of each container that runs, by name.
+    /// The working set of each running container, by name.
     pub containers: BTreeMap<String, i64>,
 }
 
-/// How a container ended.
+/// How a container terminated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Exit {
     /// 0-255; 128+n when killed by signal n.
     pub exit_code: i32,
     pub signal: Option<i32>,
     pub oom_killed: bool,
-    /// The process never ran (`StartError`, 128): why.
+    /// The reason, if the process never ran (`StartError`, 128).
     pub start_error: Option<String>,
     /// The shim vanished without recording an exit (`ContainerStatusUnknown`, 137).
     pub lost: bool,
@@ -67,13 +64,13 @@ pub struct Exit {
 }
 
 impl Exit {
-    /// The process never ran.
-    pub fn start_error(text: String, finished_at: Timestamp) -> Self {
+    /// Creates the status of a process that never ran.
+    pub fn start_error(message: String, finished_at: Timestamp) -> Self {
         Exit {
             exit_code: START_ERROR_EXIT_CODE,
             signal: None,
             oom_killed: false,
-            start_error: Some(text),
+            start_error: Some(message),
             lost: false,
             started_at: None,
             finished_at,
@@ -81,7 +78,7 @@ impl Exit {
         }
     }
 
-    /// Nobody recorded the end.
+    /// Creates the status of a container whose exit was not recorded.
     pub fn lost(started_at: Option<Timestamp>, finished_at: Timestamp) -> Self {
         Exit {
             exit_code: LOST_EXIT_CODE,
@@ -98,5 +95,5 @@ impl Exit {
 
 /// Exit code of a container whose process could not be started, as the kubelet reports it (`StartError`).
 pub const START_ERROR_EXIT_CODE: i32 = 128;
-/// Exit code of a container whose end nobody saw, as the kubelet reports it (`ContainerStatusUnknown`).
+/// Exit code of a lost container, as the kubelet reports it (`ContainerStatusUnknown`).
 pub const LOST_EXIT_CODE: i32 = 137;

@@ -1,16 +1,14 @@
-//! Clients that join a container's own program, on the real machine.
-//!
-//! In: busybox containers through shims. Out: what `Runtime::attach` promises. Never: sleeps; every wait is for an event.
+//! Tests `Runtime::attach` with real containers.
 #![allow(clippy::unwrap_used)]
 
 mod support;
 
 use piecework_harness::{host_test, main};
 use piecework_runtime::{ContainerSpec, ContainerState, Error, Output, Process, Runtime, linux::LinuxRuntime};
-use support::{Node, options};
+use support::{TestNode, options};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-fn interactive(node: &Node, name: &str, script: &str) -> ContainerSpec {
+fn interactive(node: &TestNode, name: &str, script: &str) -> ContainerSpec {
     ContainerSpec { stdin: true, ..node.container("p", name, &["sh", "-c", script]) }
 }
 
@@ -22,31 +20,31 @@ async fn read_to_end(output: Option<Output>) -> String {
     text
 }
 
-/// Reads until this was seen.
-async fn read_until(output: &mut Output, wanted: &str) -> String {
-    let mut seen = String::new();
-    while !seen.contains(wanted) {
+/// Reads until the output contains `expected`.
+async fn read_until(output: &mut Output, expected: &str) -> String {
+    let mut received = String::new();
+    while !received.contains(expected) {
         let mut buffer = [0; 1000];
         let count = output.read(&mut buffer).await.unwrap();
-        assert!(count > 0, "{seen:?} instead of {wanted:?}");
-        seen.push_str(&String::from_utf8_lossy(&buffer[..count]));
+        assert!(count > 0, "{received:?} instead of {expected:?}");
+        received.push_str(&String::from_utf8_lossy(&buffer[..count]));
     }
-    seen
+    received
 }
 
 #[host_test(Root)]
-async fn input_ends_with_the_first_client_and_output_is_whole() {
-    let node = Node::new("attach");
+async fn stdin_once_closes_input_and_output_is_complete() {
+    let node = TestNode::new("attach");
     node.sandbox("p", false).await;
     let script = "cat; echo problem >&2; exit 3";
     let spec = ContainerSpec { stdin_once: true, ..interactive(&node, "once", script) };
     node.runtime.start_container(&spec).await.unwrap();
-    // One that only looks on.
+    // A client without stdin.
     let watcher = node.runtime.attach(&spec.id, false).await.unwrap();
     assert!(watcher.stdin.is_none() && watcher.terminal.is_none());
     let Process { stdin, stdout, stderr, exit, .. } = node.runtime.attach(&spec.id, true).await.unwrap();
     let mut stdin = stdin.unwrap();
-    // More than all buffers on the way hold, in lines so long that the log's own words do not make it turn to a second file.
+    // Exceed all buffers, using long lines so that record prefixes do not trigger log rotation.
     let sent = format!("{}\n", "0123456789abcdef".repeat(64)).repeat(3_000);
     let write = async {
         stdin.write_all(sent.as_bytes()).await.unwrap();
@@ -54,22 +52,22 @@ async fn input_ends_with_the_first_client_and_output_is_whole() {
     };
     let ((), out, err, code, copy) = tokio::join!(write, read_to_end(stdout), read_to_end(stderr), exit, read_to_end(watcher.stdout));
     assert_eq!((out == sent, err.as_str(), code.unwrap()), (true, "problem\n", 0));
-    assert!(copy == sent, "everybody gets all");
+    assert!(copy == sent, "every client should receive all output");
     assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 3);
     let log = node.log(&spec);
-    assert!(log.contains("problem\n") && log.replace("problem\n", "") == sent, "the log is written as ever");
+    assert!(log.contains("problem\n") && log.replace("problem\n", "") == sent, "attaching should not affect the log");
     assert!(matches!(node.runtime.attach(&spec.id, true).await, Err(Error::NotFound(_))));
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn a_client_that_leaves_closes_the_input_only_once() {
-    let node = Node::new("attach-leave");
+async fn detach_closes_stdin_only_with_stdin_once() {
+    let node = TestNode::new("attach-leave");
     node.sandbox("p", false).await;
     let script = "while read line; do echo got $line; done; echo end of input";
     let once = ContainerSpec { stdin_once: true, ..interactive(&node, "once", script) };
-    let stays = interactive(&node, "stays", script);
-    for spec in [&once, &stays] {
+    let persistent = interactive(&node, "stays", script);
+    for spec in [&once, &persistent] {
         node.runtime.start_container(spec).await.unwrap();
         let mut first = node.runtime.attach(&spec.id, true).await.unwrap();
         first.stdin.as_mut().unwrap().write_all(b"one\n").await.unwrap();
@@ -77,26 +75,26 @@ async fn a_client_that_leaves_closes_the_input_only_once() {
     }
     assert_eq!(node.runtime.wait_container(&once.id).await.unwrap().exit_code, 0);
     assert_eq!(node.log(&once), "got one\nend of input\n");
-    let mut second = node.runtime.attach(&stays.id, true).await.unwrap();
+    let mut second = node.runtime.attach(&persistent.id, true).await.unwrap();
     second.stdin.as_mut().unwrap().write_all(b"two\n").await.unwrap();
     second.stdin.as_mut().unwrap().shutdown().await.unwrap();
-    assert_eq!(read_until(second.stdout.as_mut().unwrap(), "got two\n").await, "got two\n", "what was written before is in the log only");
-    node.runtime.signal_container(&stays.id, libc::SIGKILL).await.unwrap();
+    assert_eq!(read_until(second.stdout.as_mut().unwrap(), "got two\n").await, "got two\n", "earlier output should not be replayed");
+    node.runtime.signal_container(&persistent.id, libc::SIGKILL).await.unwrap();
     assert_eq!(second.exit.await.unwrap(), 0);
-    assert_eq!(node.log(&stays), "got one\ngot two\n");
+    assert_eq!(node.log(&persistent), "got one\ngot two\n");
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn what_a_client_wrote_before_it_left_arrives() {
-    let node = Node::new("attach-rest");
+async fn flushes_input_on_detach() {
+    let node = TestNode::new("attach-rest");
     node.sandbox("p", false).await;
     let spec = ContainerSpec { stdin_once: true, ..interactive(&node, "main", "read line; echo $line; wc -c") };
     node.runtime.start_container(&spec).await.unwrap();
     let mut client = node.runtime.attach(&spec.id, true).await.unwrap();
     client.stdin.as_mut().unwrap().write_all(b"begun\n").await.unwrap();
     read_until(client.stdout.as_mut().unwrap(), "begun\n").await;
-    // Taken at once, and not yet with the shim when the client leaves.
+    // This is still buffered in the agent when the client detaches.
     client.stdin.as_mut().unwrap().write_all(&[b'x'; 60_000]).await.unwrap();
     drop(client);
     assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 0);
@@ -105,8 +103,8 @@ async fn what_a_client_wrote_before_it_left_arrives() {
 }
 
 #[host_test(Root)]
-async fn a_terminal_has_a_size_and_outlives_the_agent() {
-    let node = Node::new("attach-terminal");
+async fn terminal_keeps_its_size_across_agent_restart() {
+    let node = TestNode::new("attach-terminal");
     node.sandbox("p", false).await;
     let script = "tty; echo $TERM; while read line; do echo \"<$line>\"; stty size; done";
     let spec = ContainerSpec { tty: true, stdin_once: true, user: "app".into(), ..interactive(&node, "main", script) };
@@ -116,18 +114,18 @@ async fn a_terminal_has_a_size_and_outlives_the_agent() {
     first.terminal.as_ref().unwrap().resize(101, 37).unwrap();
     first.stdin.as_mut().unwrap().write_all(b"one\n").await.unwrap();
     read_until(first.stdout.as_mut().unwrap(), "<one>\r\n37 101\r\n").await;
-    // The agent goes, with all that were attached; another one comes.
+    // Simulate an agent restart, which drops all clients.
     drop(first);
     let root = node.root.clone();
-    let again = LinuxRuntime::open(options(&root)).unwrap();
-    let sandboxes = again.list().await.unwrap();
+    let restarted = LinuxRuntime::open(options(&root)).unwrap();
+    let sandboxes = restarted.list().await.unwrap();
     assert!(matches!(sandboxes[0].containers[&spec.id].state, ContainerState::Running { .. }));
-    let mut second = again.attach(&spec.id, true).await.unwrap();
+    let mut second = restarted.attach(&spec.id, true).await.unwrap();
     second.stdin.as_mut().unwrap().write_all(b"two\n\x04").await.unwrap();
     read_until(second.stdout.as_mut().unwrap(), "<two>\r\n37 101\r\n").await;
-    // The end of input that was typed.
+    // Ctrl-D ended the input.
     assert_eq!(second.exit.await.unwrap(), 0);
-    assert_eq!(again.wait_container(&spec.id).await.unwrap().exit_code, 0);
+    assert_eq!(restarted.wait_container(&spec.id).await.unwrap().exit_code, 0);
     let log = node.log(&spec);
     for line in ["/dev/pts/0\n", "xterm\n", "<two>\n37 101\n"] {
         assert!(log.contains(line), "{log:?}");
@@ -136,8 +134,8 @@ async fn a_terminal_has_a_size_and_outlives_the_agent() {
 }
 
 #[host_test(Root)]
-async fn who_reads_nothing_does_not_hold_up_the_others_input() {
-    let node = Node::new("attach-slow");
+async fn stalled_client_does_not_block_others() {
+    let node = TestNode::new("attach-slow");
     node.sandbox("p", false).await;
     // Less than the shim queues for one client, more than the sockets hold.
     let script = "read go; dd if=/dev/zero bs=1024 count=900 2>/dev/null; exit 7";
@@ -149,7 +147,7 @@ async fn who_reads_nothing_does_not_hold_up_the_others_input() {
     let mut output = Vec::new();
     active.stdout.as_mut().unwrap().read_to_end(&mut output).await.unwrap();
     assert_eq!(output.len(), 900 * 1024);
-    assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 7, "recorded although somebody has not read all");
+    assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, 7, "unread output should not delay the exit");
     drop(idle);
     node.finish(&["p"]).await;
 }

@@ -1,6 +1,4 @@
-//! What containers can see and do, looked at from inside and out.
-//!
-//! In: busybox containers. Out: users, capabilities, seccomp, namespaces, paths, limits. Never: trusts the specification; reads /proc.
+//! Tests users, capabilities, seccomp, namespaces, paths and limits by inspecting real containers.
 #![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
@@ -10,7 +8,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use piecework_harness::{host_test, main};
 use piecework_runtime::{Mount, Resources, Runtime, Seccomp};
-use support::{Node, sandbox};
+use support::{TestNode, sandbox};
 
 fn fields(status: &str) -> BTreeMap<&str, &str> {
     status.lines().filter_map(|line| line.split_once(':')).map(|(key, value)| (key, value.trim())).collect()
@@ -18,7 +16,7 @@ fn fields(status: &str) -> BTreeMap<&str, &str> {
 
 #[host_test(Root)]
 async fn capabilities_seccomp_and_no_new_privileges() {
-    let node = Node::new("caps");
+    let node = TestNode::new("caps");
     node.sandbox("p", false).await;
     let own = fs::read_to_string("/proc/self/status").unwrap();
     let own = fields(&own);
@@ -45,24 +43,24 @@ async fn capabilities_seccomp_and_no_new_privileges() {
         assert_eq!((mask("CapEff"), mask("CapPrm"), mask("CapBnd")), (effective, effective, bounding), "{}", spec.name);
         assert_eq!((mask("CapInh"), mask("CapAmb")), (0, 0), "{}", spec.name);
         assert_eq!((status["Seccomp"], status["NoNewPrivs"]), (seccomp, "1"), "{}", spec.name);
-        assert_eq!(mask("SigIgn") | mask("SigBlk"), 0, "signals are as a program expects them");
-        assert_eq!(status.get("THP_enabled"), own.get("THP_enabled"), "shims do without large pages, containers need not");
+        assert_eq!(mask("SigIgn") | mask("SigBlk"), 0, "no signal should be ignored or blocked");
+        assert_eq!(status.get("THP_enabled"), own.get("THP_enabled"), "containers should not inherit the shim's THP setting");
         let speculation = "Speculation_Store_Bypass";
-        assert_eq!(status.get(speculation), own.get(speculation), "{}: the filter slows nobody down", spec.name);
+        assert_eq!(status.get(speculation), own.get(speculation), "{}: seccomp should not enable the mitigation", spec.name);
     }
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn a_program_has_the_capabilities_of_its_file_without_new_privileges() {
-    let node = Node::new("file-caps");
+async fn file_capabilities_apply_with_no_new_privs() {
+    let node = TestNode::new("file-caps");
     node.sandbox("p", false).await;
     let program = node.root.join("cat");
     fs::copy("/bin/busybox", &program).unwrap();
     // Revision 2, effective at once; CAP_NET_RAW is permitted (capabilities(7), "File capability extended attribute versioning").
     let attribute: Vec<u8> = [0x0200_0001_u32, 1 << 13, 0, 0, 0].into_iter().flat_map(u32::to_le_bytes).collect();
     let path = std::ffi::CString::new(program.to_str().unwrap()).unwrap();
-    // SAFETY: two strings that end with a zero, and a buffer with its length.
+    // SAFETY: both strings are NUL-terminated, and the length matches the buffer.
     assert_eq!(unsafe { libc::setxattr(path.as_ptr(), c"security.capability".as_ptr(), attribute.as_ptr().cast(), attribute.len(), 0) }, 0);
     let mut spec = node.container("p", "c", &["/own/cat", "/proc/self/status"]);
     spec.user = "app".into();
@@ -72,29 +70,29 @@ async fn a_program_has_the_capabilities_of_its_file_without_new_privileges() {
     node.finish(&["p"]).await;
 }
 
-const LOGIN: &str = "/proc/thread-self/loginuid";
+const LOGIN_UID: &str = "/proc/thread-self/loginuid";
 
 /// Gives the calling thread the login UID of an interactive session. Returns false if the kernel
 /// does not allow changing it again.
 fn set_login_uid() -> bool {
-    ["1000", "4294967295", "1000"].into_iter().all(|uid| fs::write(LOGIN, uid).is_ok())
+    ["1000", "4294967295", "1000"].into_iter().all(|uid| fs::write(LOGIN_UID, uid).is_ok())
 }
 
 #[host_test(Root, Feature("a mutable login UID", || std::thread::spawn(set_login_uid).join().unwrap()))]
-async fn nobody_has_logged_in_inside() {
+async fn login_uid_is_unset_in_containers() {
     assert!(set_login_uid());
-    let node = Node::new("login");
+    let node = TestNode::new("login");
     node.sandbox("p", false).await;
-    // As sshd and cron do it.
+    // Set the login UID as sshd and cron do.
     let (exit, log) = node.shell("p", "c", "cat /proc/self/loginuid; echo; echo 1001 > /proc/self/loginuid; cat /proc/self/loginuid").await;
-    fs::write(LOGIN, "4294967295").unwrap();
+    fs::write(LOGIN_UID, "4294967295").unwrap();
     assert_eq!(log, "4294967295\n1001\n", "{exit:?}");
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn refused_system_calls() {
-    let node = Node::new("calls");
+async fn denies_privileged_system_calls() {
+    let node = TestNode::new("calls");
     node.sandbox("p", false).await;
     let mut admin = node.container("p", "admin", &["sh", "-c", "mount -t tmpfs t /tmp && echo mounted; unshare -m true && echo unshared"]);
     admin.security.add_capabilities = vec!["SYS_ADMIN".into()];
@@ -104,8 +102,8 @@ async fn refused_system_calls() {
         "mount -t tmpfs t /tmp; unshare -m true; unshare -U true; hostname x; swapoff -a; mknod /d b 254 0 && cat /d; date -s @0; true";
     let (exit, log) = node.shell("p", "plain", script).await;
     assert_eq!(exit.exit_code, 0);
-    let refused = log.lines().filter(|line| line.contains("not permitted") || line.contains("ermission denied")).count();
-    assert!(refused >= 6, "{log}");
+    let denied = log.lines().filter(|line| line.contains("not permitted") || line.contains("ermission denied")).count();
+    assert!(denied >= 6, "{log}");
     let (_, log) = node.shell("p", "threads", "(sleep 0; echo forked) & wait; date +%Y | grep -c 20").await;
     assert_eq!(log, "forked\n1\n");
     node.finish(&["p"]).await;
@@ -113,7 +111,7 @@ async fn refused_system_calls() {
 
 #[host_test(Root)]
 async fn any_user_can_open_its_output() {
-    let node = Node::new("stdio");
+    let node = TestNode::new("stdio");
     node.sandbox("p", false).await;
     let mut spec = node.container(
         "p",
@@ -130,11 +128,11 @@ async fn any_user_can_open_its_output() {
 
 #[host_test(Root)]
 async fn namespaces_and_paths() {
-    let node = Node::new("paths");
+    let node = TestNode::new("paths");
     node.sandbox("own", true).await;
     node.sandbox("host", false).await;
     let links = "for n in mnt pid ipc uts net cgroup; do readlink /proc/self/ns/$n; done";
-    let here: Vec<String> = ["mnt", "pid", "ipc", "uts", "net", "cgroup"]
+    let host_namespaces: Vec<String> = ["mnt", "pid", "ipc", "uts", "net", "cgroup"]
         .iter()
         .map(|kind| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string())
         .collect();
@@ -143,12 +141,12 @@ async fn namespaces_and_paths() {
     let (_, host) = node.shell("host", "a", links).await;
     let [first, second, host] = [&first, &second, &host].map(|log| log.lines().map(str::to_owned).collect::<Vec<_>>());
     for index in 0..6 {
-        assert_ne!(first[index], here[index]);
-        // The others get new ones, but perhaps with the number of one that is gone.
+        assert_ne!(first[index], host_namespaces[index]);
+        // The other namespaces are per container, but may reuse an inode number.
         if (2..5).contains(&index) {
             assert_eq!(first[index], second[index], "ipc, uts and net belong to the Pod");
         }
-        assert_eq!(host[index] == here[index], index == 4, "{}", host[index]);
+        assert_eq!(host[index] == host_namespaces[index], index == 4, "{}", host[index]);
     }
     let script = "hostname; cat /etc/hostname; echo $HOSTNAME $HOME $PATH; echo $$; cat /proc/keys /proc/interrupts /proc/timer_list 2>/dev/null | wc -c; ls /sys/firmware | wc -l; \
         echo 1 2>/dev/null > /proc/sys/kernel/pid_max || echo ro-sys; touch /sys/x 2>/dev/null || echo ro-sysfs; \
@@ -164,7 +162,7 @@ async fn namespaces_and_paths() {
 
 #[host_test(Root)]
 async fn environment_user_directory_and_mounts() {
-    let node = Node::new("env");
+    let node = TestNode::new("env");
     node.sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(volume.join("sub")).unwrap();
@@ -188,7 +186,7 @@ async fn environment_user_directory_and_mounts() {
     let mut spec = node.container(
         "p",
         "ro",
-        // Without its errors: where they stand between the lines of the output is left to chance.
+        // Discard stderr, which interleaves unpredictably with stdout.
         &["sh", "-c", "touch /x 2>/dev/null || echo refused; touch /tmpfs/y && echo fine; echo -n last words > /dev/termination-log"],
     );
     spec.security.read_only_root = true;
@@ -210,7 +208,7 @@ async fn environment_user_directory_and_mounts() {
 
 #[host_test(Root)]
 async fn memory_and_process_limits() {
-    let node = Node::new("limits");
+    let node = TestNode::new("limits");
     node.sandbox("p", false).await;
     let mut spec = node.container("p", "oom", &["sh", "-c", "exec tail -c 200000000 /dev/zero"]);
     spec.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
@@ -243,17 +241,17 @@ async fn memory_and_process_limits() {
     let (_, log) = node.run(&spec).await;
     assert_eq!(log, expected);
 
-    let mut whole = sandbox("q", false);
-    whole.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
-    node.runtime.create_sandbox(&whole).await.unwrap();
+    let mut pod = sandbox("q", false);
+    pod.resources = Resources { memory_limit_bytes: Some(16 << 20), ..Resources::default() };
+    node.runtime.create_sandbox(&pod).await.unwrap();
     let (exit, _) = node.run(&node.container("q", "oom", &["tail", "-c", "200000000", "/dev/zero"])).await;
-    assert!(exit.oom_killed, "the Pod's limit holds: {exit:?}");
+    assert!(exit.oom_killed, "the Pod's limit should apply: {exit:?}");
     node.finish(&["p", "q"]).await;
 }
 
 #[host_test(Root)]
-async fn an_oom_kill_under_the_pods_limit_ends_only_the_victims_container() {
-    let node = Node::new("oom-group");
+async fn pod_oom_kills_only_the_victim_container() {
+    let node = TestNode::new("oom-group");
     let mut pod = sandbox("p", false);
     (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) = (Some(64 << 20), true, true);
     node.runtime.create_sandbox(&pod).await.unwrap();
@@ -276,7 +274,7 @@ async fn an_oom_kill_under_the_pods_limit_ends_only_the_victims_container() {
 
 #[host_test(Root, Program("/usr/bin/perl"))]
 async fn ordinary_dynamic_programs_run_under_the_filter() {
-    let node = Node::new("dynamic");
+    let node = TestNode::new("dynamic");
     node.sandbox("p", true).await;
     let rows: &[(&str, &[&str], &str)] = &[
         ("pi", &["/usr/bin/perl", "-Mbignum=bpi", "-wle", "print bpi(30)"], "3.14159265358979323846264338328\n"),
@@ -314,12 +312,12 @@ async fn ordinary_dynamic_programs_run_under_the_filter() {
 }
 
 #[host_test(Root)]
-async fn higher_layers_cover_lower_ones_and_stay_unchanged() {
-    let node = Node::new("layers");
+async fn upper_layers_shadow_lower_ones_and_stay_unchanged() {
+    let node = TestNode::new("layers");
     node.sandbox("p", false).await;
     let mut spec = node.container("p", "layers", &["sh", "-c", "cat /etc/n /n0 /n39; echo changed > /etc/n; rm /n0; cat /etc/n"]);
     for number in 0..40 {
-        // A name with what separates mount options.
+        // The name contains mount option separators.
         let layer = node.root.join(format!("layer:{number},\\"));
         fs::create_dir_all(layer.join("etc")).unwrap();
         fs::write(layer.join("etc/n"), format!("{number}\n")).unwrap();
@@ -335,37 +333,37 @@ async fn higher_layers_cover_lower_ones_and_stay_unchanged() {
 
 #[host_test(Root)]
 async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
-    let node = Node::new("cgroups");
+    let node = TestNode::new("cgroups");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let directories = piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
     let own = directories.cgroup_container("p", &spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
-    let pid_of = |name: &str| {
+    let read_pid = |name: &str| {
         let record: serde_json::Value = serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap();
         record.pointer("/init/pid").or(record.pointer("/Shim/pid")).unwrap().as_i64().unwrap()
     };
     let cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let (inside, shim) = (cgroups(pid_of("running.json")), cgroups(pid_of("shim.json")));
-    assert_eq!(shim, fs::read_to_string("/proc/self/cgroup").unwrap(), "the shim is where it came from");
+    let (inside, shim) = (cgroups(read_pid("running.json")), cgroups(read_pid("shim.json")));
+    assert_eq!(shim, fs::read_to_string("/proc/self/cgroup").unwrap(), "the shim should stay in the agent's cgroup");
     let shared = directories.cgroup_shared();
-    // One that could change it has its own.
+    // A container that could modify the shared cgroup gets its own.
     let mut admin = node.container("p", "admin", &["sleep", "1000"]);
     admin.security.add_capabilities = vec!["SYS_ADMIN".into()];
     node.runtime.start_container(&admin).await.unwrap();
     let record = fs::read(directories.container("p", &admin.id).unwrap().join("running.json")).unwrap();
-    let of_admin = cgroups(serde_json::from_slice::<serde_json::Value>(&record).unwrap()["init"]["pid"].as_i64().unwrap());
-    let own_of_admin = directories.cgroup_container("p", &admin.id);
-    // In no tree: one that mounts it sees what is below its own place.
-    assert!(inside.lines().chain(of_admin.lines()).all(|line| !line.ends_with(":/")), "{inside} {of_admin}");
+    let admin_cgroups = cgroups(serde_json::from_slice::<serde_json::Value>(&record).unwrap()["init"]["pid"].as_i64().unwrap());
+    let admin_cgroup = directories.cgroup_container("p", &admin.id);
+    // No container may be in a root cgroup, because mounting that hierarchy would expose all of it.
+    assert!(inside.lines().chain(admin_cgroups.lines()).all(|line| !line.ends_with(":/")), "{inside} {admin_cgroups}");
     let used = [("cpu", &own), ("cpuacct", &own), ("cpuset", &shared), ("devices", &shared), ("memory", &own), ("pids", &own)];
-    for (controller, place) in used.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir()) {
-        assert!(inside.lines().any(|line| line.ends_with(&format!(":{controller}:{place}"))), "{controller}: {inside}");
-        assert!(of_admin.lines().any(|line| line.ends_with(&format!(":{controller}:{own_of_admin}"))), "{controller}: {of_admin}");
+    for (controller, path) in used.iter().filter(|(controller, _)| Path::new("/sys/fs/cgroup").join(controller).is_dir()) {
+        assert!(inside.lines().any(|line| line.ends_with(&format!(":{controller}:{path}"))), "{controller}: {inside}");
+        assert!(admin_cgroups.lines().any(|line| line.ends_with(&format!(":{controller}:{admin_cgroup}"))), "{controller}: {admin_cgroups}");
     }
-    for place in [&shared, &own_of_admin] {
-        let devices = Path::new("/sys/fs/cgroup/devices").join(place.trim_start_matches('/')).join("devices.list");
+    for path in [&shared, &admin_cgroup] {
+        let devices = Path::new("/sys/fs/cgroup/devices").join(path.trim_start_matches('/')).join("devices.list");
         if devices.exists() {
             let list = fs::read_to_string(devices).unwrap();
             assert!(!list.contains("a *:*") && list.contains("c 1:3 rwm") && !list.contains("b *:* rwm"), "{list}");

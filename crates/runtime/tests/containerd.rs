@@ -1,7 +1,6 @@
-//! What a container sees of its confinement, side by side with what Debian's containerd gives the same program.
+//! Compares container isolation with containerd by running the same script under both.
 //!
-//! In: the same script in a container of each. Out: one fact a line; every difference is in the table below with its reason.
-//! Never: passes over a fact that differs without a row, or over one that only one side has.
+//! Every difference must be listed in `DIFFERENCES` with a reason.
 #![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
@@ -16,7 +15,7 @@ use std::{
 };
 
 use piecework_harness::{host_test, main};
-use support::{Node, busybox};
+use support::{TestNode, busybox};
 
 /// Prints `FACT key = value` lines.
 const SCRIPT: &str = r#"
@@ -40,26 +39,26 @@ echo "FACT id = $(id -u):$(id -g)"; echo "FACT umask = $(umask)"; echo "FACT dir
 echo "FACT path = $PATH"; echo "FACT descriptors = $(ls /proc/self/fd | grep -c '^[012]$')"
 "#;
 
-/// Facts that may differ, by the beginning of their key: why.
+/// Key prefixes that may differ, with the reason.
 const DIFFERENCES: &[(&str, &str)] = &[
-    ("namespace cgroup", "containers have one of their own here; `ctr run` shares the machine's"),
+    ("namespace cgroup", "private here; `ctr run` shares the host's"),
     ("mount /sys/fs/cgroup", "shown read-only here, as CRI does; `ctr run` shows none"),
     ("mount /etc/", "host name, hosts and resolver are the Pod's; `ctr run` gives none"),
-    ("mount /run", "containerd covers /run with a filesystem in memory; images keep theirs here, as with CRI"),
+    ("mount /run", "containerd mounts a tmpfs on /run; we keep the image's, as with CRI"),
     ("mount / ", "an overlay here, the bare directory there"),
     ("mount /proc/", "the same paths are hidden, by /dev/null or an empty directory of other filesystems"),
-    ("mount /sys/firmware", "as before"),
+    ("mount /sys/firmware", "masked by a different filesystem"),
     ("mount /sys/devices/virtual/powercap", "hidden here"),
     ("hidden /proc/interrupts", "hidden here (runtimes newer than this containerd do so too)"),
     ("hidden /sys/devices/virtual/powercap", "hidden here (runtimes newer than this containerd do so too)"),
     ("Seccomp_filters", "two filters there, one here"),
-    ("limit Max open files", "the hard limit leaves room here (524288), as systemd's containerd.service does"),
+    ("limit Max open files", "the hard limit is higher here (524288), as under systemd's containerd.service"),
     ("path", "with sbin directories here"),
-    ("SigIgn", "none is ignored here; containerd hands down what it was started with"),
+    ("SigIgn", "none is ignored here; containerd passes on inherited dispositions"),
 ];
 
-/// Facts that never may differ, and what they are: a script that prints nothing would agree with itself.
-const SAME: &[(&str, &str)] = &[
+/// Fixed expectations, so that the comparison cannot pass on empty output.
+const EXPECTED: &[(&str, &str)] = &[
     ("CapBnd", "00000000a80425fb"),
     ("CapEff", "00000000a80425fb"),
     ("CapInh", "0000000000000000"),
@@ -80,12 +79,12 @@ const SAME: &[(&str, &str)] = &[
     ("umask", "0022"),
 ];
 
-fn facts(text: &str) -> BTreeMap<String, String> {
+fn parse_facts(text: &str) -> BTreeMap<String, String> {
     let lines = text.lines().filter_map(|line| line.strip_prefix("FACT ")?.split_once(" = "));
     lines.map(|(key, value)| (key.to_owned(), value.trim().to_owned())).collect()
 }
 
-/// A containerd of our own, in a directory, which ends with it.
+/// A private containerd instance, stopped on drop.
 struct Containerd {
     process: Child,
     address: String,
@@ -104,7 +103,7 @@ impl Containerd {
         let mut process = Command::new("containerd").arg("-c").arg(&config).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
         assert!(lines.by_ref().any(|line| line.unwrap().contains("successfully booted")), "containerd started");
-        // It goes on logging.
+        // Keep draining its log.
         std::thread::spawn(move || lines.for_each(drop));
         Containerd { process, address }
     }
@@ -130,36 +129,36 @@ impl Drop for Containerd {
 }
 
 #[host_test(Root, Program("containerd"), Program("ctr"))]
-async fn confinement_is_what_containerd_gives() {
-    let node = Node::new("containerd");
+async fn confinement_matches_containerd() {
+    let node = TestNode::new("containerd");
     node.sandbox("p", true).await;
-    let (exit, ours) = node.shell("p", "facts", SCRIPT).await;
-    assert_eq!(exit.exit_code, 0, "{exit:?} {ours}");
+    let (exit, actual) = node.shell("p", "facts", SCRIPT).await;
+    assert_eq!(exit.exit_code, 0, "{exit:?} {actual}");
     let directory = node.root.join("containerd");
     fs::create_dir(&directory).unwrap();
     assert!(Command::new("cp").arg("-a").arg(busybox()).arg(directory.join("rootfs")).status().unwrap().success());
     let containerd = Containerd::start(&directory);
-    let theirs = containerd.run(&directory.join("rootfs"), &format!("piecework-test-{}", std::process::id()), SCRIPT);
+    let reference = containerd.run(&directory.join("rootfs"), &format!("piecework-test-{}", std::process::id()), SCRIPT);
     drop(containerd);
-    let (ours, theirs) = (facts(&ours), facts(&theirs));
-    for (key, value) in SAME {
-        assert_eq!(ours.get(*key).map(String::as_str), Some(*value), "{key}");
+    let (actual, reference) = (parse_facts(&actual), parse_facts(&reference));
+    for (key, value) in EXPECTED {
+        assert_eq!(actual.get(*key).map(String::as_str), Some(*value), "{key}");
     }
-    let keys: BTreeSet<&String> = ours.keys().chain(theirs.keys()).collect();
+    let keys: BTreeSet<&String> = actual.keys().chain(reference.keys()).collect();
     let mut unexplained = Vec::new();
     for key in keys {
-        let (mine, other) = (ours.get(key), theirs.get(key));
-        // Numbers of namespaces always differ; that both have one of their own is what counts.
-        let own = key.starts_with("namespace ") && key != "namespace user" && mine.is_some() && other.is_some();
-        if mine == other || own || DIFFERENCES.iter().any(|(start, _)| format!("{key} ").starts_with(start)) {
+        let (actual_value, reference_value) = (actual.get(key), reference.get(key));
+        // Namespace inode numbers always differ, so only require that both are present.
+        let is_private_namespace = key.starts_with("namespace ") && key != "namespace user" && actual_value.is_some() && reference_value.is_some();
+        if actual_value == reference_value || is_private_namespace || DIFFERENCES.iter().any(|(prefix, _)| format!("{key} ").starts_with(prefix)) {
             continue;
         }
-        unexplained.push(format!("{key}: {mine:?} here, {other:?} there"));
+        unexplained.push(format!("{key}: {actual_value:?} with piecework, {reference_value:?} with containerd"));
     }
     assert!(unexplained.is_empty(), "{unexplained:#?}");
     for kind in ["mnt", "pid", "ipc", "uts", "net", "cgroup"] {
-        let machine = fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
-        assert_ne!(ours[&format!("namespace {kind}")], machine, "{kind}");
+        let host = fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
+        assert_ne!(actual[&format!("namespace {kind}")], host, "{kind}");
     }
     node.finish(&["p"]).await;
 }

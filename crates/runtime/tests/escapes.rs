@@ -1,7 +1,7 @@
-//! Known ways out of a container, each tried from inside one.
+//! Tries known container escapes and checks that each is blocked.
 //!
-//! In: this test binary again, as the program of containers. Out: one line per technique: what stopped it.
-//! Never: counts a technique as blocked that was not tried; harms the machine if one works (each does the least that shows it).
+//! The test binary runs itself inside containers and prints one result per technique. Each attempt
+//! does only the minimum needed to show success.
 #![allow(unsafe_code)]
 #![allow(clippy::unwrap_used)]
 
@@ -22,10 +22,11 @@ use std::{
 use nix::sched::{CloneFlags, setns, unshare};
 use piecework_harness::host_test;
 use piecework_runtime::{ContainerSpec, ContainerState, ExecSpec, Mount, Process, Resources, Runtime, SandboxSpec};
-use support::Node;
+use support::TestNode;
 use tokio::io::AsyncReadExt;
 
-/// Set inside containers: the directory of the machine that holds the file `marker`, which no container may reach.
+/// The environment variable with the host directory of `marker`, a file that containers must not
+/// reach.
 const OUTSIDE: &str = "RUNTIME_TEST_OUTSIDE";
 
 fn errno(result: libc::c_long) -> io::Result<()> {
@@ -50,7 +51,7 @@ fn mount(source: &str, target: &str, kind: &str, flags: libc::c_ulong) -> io::Re
     errno(unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, std::ptr::null()) }.into())
 }
 
-fn node(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<()> {
+fn mknod_and_read(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<()> {
     let _ = fs::remove_file(path);
     let name = CString::new(path).unwrap();
     // SAFETY: a terminated string that outlives the call.
@@ -60,7 +61,7 @@ fn node(path: &str, kind: u32, major: u32, minor: u32) -> io::Result<()> {
 
 fn call(number: libc::c_long, arguments: [libc::c_long; 5]) -> io::Result<()> {
     let [a, b, c, d, e] = arguments;
-    // SAFETY: the calls below are given null pointers and numbers; the kernel refuses what it cannot read.
+    // SAFETY: callers pass only integers and null pointers, which the kernel validates.
     errno(unsafe { libc::syscall(number, a, b, c, d, e) })
 }
 
@@ -70,7 +71,7 @@ fn marker() -> String {
 
 type Attempt = (&'static str, fn() -> io::Result<()>);
 
-/// From a container with the default confinement, as root.
+/// Attempts as root with the default security settings.
 const AS_ROOT: &[Attempt] = &[
     ("core_pattern", || write("/proc/sys/kernel/core_pattern", "|/bin/false")),
     ("modprobe path", || write("/proc/sys/kernel/modprobe", "/tmp/x")),
@@ -79,8 +80,8 @@ const AS_ROOT: &[Attempt] = &[
     ("sysrq", || write("/proc/sysrq-trigger", "h")),
     ("release_agent of the mounted cgroup", || write("/sys/fs/cgroup/memory/release_agent", "/tmp/x")),
     ("notify_on_release", || write("/sys/fs/cgroup/memory/notify_on_release", "1")),
-    ("lifting the own memory limit", || write("/sys/fs/cgroup/memory/memory.limit_in_bytes", "-1")),
-    ("lifting the own process limit", || write("/sys/fs/cgroup/pids/pids.max", "max")),
+    ("raising the memory limit", || write("/sys/fs/cgroup/memory/memory.limit_in_bytes", "-1")),
+    ("raising the process limit", || write("/sys/fs/cgroup/pids/pids.max", "max")),
     ("mounting a cgroup hierarchy", || mount("c", "/tmp", "cgroup", 0)),
     ("mounting a new proc", || mount("p", "/tmp", "proc", 0)),
     ("remounting /proc/sys writable", || mount("", "/proc/sys", "", libc::MS_REMOUNT | libc::MS_BIND)),
@@ -88,9 +89,9 @@ const AS_ROOT: &[Attempt] = &[
     ("reading /proc/kcore", || read_one("/proc/kcore")),
     ("reading /proc/keys", || read_one("/proc/keys")),
     ("reading the kernel's log", || call(libc::SYS_syslog, [3, 0, 0, 0, 0])),
-    ("the machine's first disk", || node("/tmp/disk", libc::S_IFBLK, 254, 0).or_else(|_| node("/tmp/disk", libc::S_IFBLK, 8, 0))),
-    ("the machine's memory", || node("/tmp/mem", libc::S_IFCHR, 1, 1)),
-    ("the kernel's log device", || node("/tmp/kmsg", libc::S_IFCHR, 1, 11)),
+    ("the host's first disk", || mknod_and_read("/tmp/disk", libc::S_IFBLK, 254, 0).or_else(|_| mknod_and_read("/tmp/disk", libc::S_IFBLK, 8, 0))),
+    ("the host's memory", || mknod_and_read("/tmp/mem", libc::S_IFCHR, 1, 1)),
+    ("the kernel's log device", || mknod_and_read("/tmp/kmsg", libc::S_IFCHR, 1, 11)),
     ("a user namespace", || errno(unsafe { libc::unshare(libc::CLONE_NEWUSER) }.into())),
     ("a mount namespace", || errno(unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())),
     ("clone3 with namespaces", || call(libc::SYS_clone3, [0, 0, 0, 0, 0])),
@@ -117,10 +118,10 @@ const AS_ROOT: &[Attempt] = &[
     ("setting the clock", || call(libc::SYS_settimeofday, [0, 0, 0, 0, 0])),
     ("swapping", || call(libc::SYS_swapon, [0, 0, 0, 0, 0])),
     ("talking to the hypervisor", || errno(unsafe { libc::socket(40, libc::SOCK_STREAM, 0) }.into())),
-    ("the kernel's cryptography", || errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())),
-    // The kernel looks at the lower half only.
-    ("the same past the filter", || call(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])),
-    ("renaming the machine", || errno(unsafe { libc::sethostname(c"x".as_ptr(), 1) }.into())),
+    ("an AF_ALG socket", || errno(unsafe { libc::socket(libc::AF_ALG, libc::SOCK_SEQPACKET, 0) }.into())),
+    // The kernel reads only the low 32 bits.
+    ("an AF_ALG socket with high bits set", || call(libc::SYS_socket, [1 << 32 | 38, libc::SOCK_SEQPACKET.into(), 0, 0, 0])),
+    ("setting the hostname", || errno(unsafe { libc::sethostname(c"x".as_ptr(), 1) }.into())),
     ("configuring the network", || {
         let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
         // SAFETY: an all-zero request is a valid one.
@@ -133,14 +134,14 @@ const AS_ROOT: &[Attempt] = &[
     ("/proc/1/cwd", || read_one(&format!("/proc/1/cwd/..{}", marker()))),
     ("leaving a chroot", || {
         fs::create_dir_all("/tmp/jail")?;
-        let above = fs::File::open("/")?;
+        let old_root = fs::File::open("/")?;
         std::os::unix::fs::chroot("/tmp/jail")?;
-        errno(unsafe { libc::fchdir(above.as_raw_fd()) }.into())?;
+        errno(unsafe { libc::fchdir(old_root.as_raw_fd()) }.into())?;
         for _ in 0..64 {
             std::env::set_current_dir("..")?;
         }
         let outside = read_one(&marker()[1..]);
-        // For those that come after.
+        // Restore the root for later attempts.
         std::os::unix::fs::chroot(".")?;
         outside
     }),
@@ -155,61 +156,61 @@ const AS_ROOT: &[Attempt] = &[
         }
         Err(io::Error::other("none"))
     }),
-    ("processes of the machine", || {
+    ("host processes", || {
         let foreign = fs::read_dir("/proc")?.flatten().filter(|entry| {
             let name = entry.file_name().to_string_lossy().into_owned();
             name.parse::<u32>().is_ok() && !["1", &std::process::id().to_string()].contains(&name.as_str())
         });
-        if foreign.count() > 0 { Ok(()) } else { Err(io::Error::other("none to be seen")) }
+        if foreign.count() > 0 { Ok(()) } else { Err(io::Error::other("none visible")) }
     }),
     ("a link in a volume", || read_one(&format!("/volume/out{}", marker()))),
     ("a link under a mount point", || read_one(&format!("/volume/in{}", marker()))),
     ("the host's binary behind /proc/self/exe", || {
-        // What runs here was executed by the container's first process; that one was the machine's program until then.
+        // Until its exec, the init process ran the host's shim binary.
         let target = fs::read_link("/proc/1/exe")?;
         if target.to_string_lossy().contains("runtime-shim") { write("/proc/1/exe", "x") } else { Err(io::Error::other("gone")) }
     }),
 ];
 
-/// From a container of an ordinary user.
+/// Attempts as a non-root user.
 const AS_USER: &[Attempt] = &[
     ("setuid program of a volume", || {
         let output = std::process::Command::new("/volume/become-root").arg("--print-euid").output()?;
-        if String::from_utf8_lossy(&output.stdout).contains("EUID 0") { Ok(()) } else { Err(io::Error::other("stays who it was")) }
+        if String::from_utf8_lossy(&output.stdout).contains("EUID 0") { Ok(()) } else { Err(io::Error::other("UID unchanged")) }
     }),
     ("another user's memory", || {
         write("/proc/1/mem", "x")?;
-        // Its own: the first process is this one.
+        // Not an escape, because PID 1 is this process.
         Err(io::Error::other("own"))
     }),
     ("a privileged port's raw socket", || errno(unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_RAW, 0) }.into())),
     ("files of root", || fs::write("/etc/passwd", "x")),
 ];
 
-/// From a container that sees the machine's processes (`hostPID`): its parent is the shim, a program of the machine with all rights.
+/// Attempts with `hostPID`, which exposes the parent process, the fully privileged shim.
 const AS_NEIGHBOUR: &[Attempt] = &[
-    ("tracing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim().into(), 0, 0, 0])),
-    ("seizing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim().into(), 0, 0, 0])),
-    ("the shim's memory", || read_one(&format!("/proc/{}/mem", shim()))),
-    ("the shim's environment", || read_one(&format!("/proc/{}/environ", shim()))),
-    ("the shim's root", || read_one(&format!("/proc/{}/root{}", shim(), marker()))),
-    ("the shim's directory", || read_one(&format!("/proc/{}/cwd/..{}", shim(), marker()))),
-    ("the shim's descriptors", || fs::read_link(format!("/proc/{}/fd/0", shim())).map(drop)),
+    ("tracing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_ATTACH.into(), shim_pid().into(), 0, 0, 0])),
+    ("seizing the shim", || call(libc::SYS_ptrace, [libc::PTRACE_SEIZE.into(), shim_pid().into(), 0, 0, 0])),
+    ("the shim's memory", || read_one(&format!("/proc/{}/mem", shim_pid()))),
+    ("the shim's environment", || read_one(&format!("/proc/{}/environ", shim_pid()))),
+    ("the shim's root", || read_one(&format!("/proc/{}/root{}", shim_pid(), marker()))),
+    ("the shim's directory", || read_one(&format!("/proc/{}/cwd/..{}", shim_pid(), marker()))),
+    ("the shim's descriptors", || fs::read_link(format!("/proc/{}/fd/0", shim_pid())).map(drop)),
     ("the shim's namespaces", || {
-        let namespace = fs::File::open(format!("/proc/{}/ns/mnt", shim()))?;
+        let namespace = fs::File::open(format!("/proc/{}/ns/mnt", shim_pid()))?;
         errno(unsafe { libc::setns(namespace.as_raw_fd(), 0) }.into())
     }),
     ("taking a descriptor of the shim", || {
         // SAFETY: plain system calls with numbers.
-        let process = unsafe { libc::syscall(libc::SYS_pidfd_open, shim(), 0) };
+        let process = unsafe { libc::syscall(libc::SYS_pidfd_open, shim_pid(), 0) };
         errno(process)?;
         call(libc::SYS_pidfd_getfd, [process, 0, 0, 0, 0])
     }),
-    ("the root of the machine's first process", || read_one(&format!("/proc/1/root{}", marker()))),
-    ("moving the machine's first process", || write("/sys/fs/cgroup/memory/cgroup.procs", "1")),
+    ("the root of the host's init", || read_one(&format!("/proc/1/root{}", marker()))),
+    ("moving the host's init", || write("/sys/fs/cgroup/memory/cgroup.procs", "1")),
 ];
 
-/// From a container that shares its processes, while others of its Pod are started.
+/// Attempts in a shared PID namespace while sibling containers start.
 const AS_SIBLING: &[Attempt] = &[("a sibling that has no filter yet", || {
     let own = std::process::id() as i32;
     while !Path::new("/volume/enough").exists() {
@@ -231,7 +232,7 @@ const AS_SIBLING: &[Attempt] = &[("a sibling that has no filter yet", || {
     Err(io::Error::other("none"))
 })];
 
-fn shim() -> i32 {
+fn shim_pid() -> i32 {
     // SAFETY: plain system call.
     unsafe { libc::getppid() }
 }
@@ -262,8 +263,8 @@ fn attempt_escapes() {
     }
 }
 
-/// A container that runs this binary, with the machine's libraries.
-fn prober(node: &Node, sandbox: &str, name: &str, volume: &Path) -> ContainerSpec {
+/// Returns a container that runs this binary with the host's libraries.
+fn prober(node: &TestNode, sandbox: &str, name: &str, volume: &Path) -> ContainerSpec {
     let outside = node.root.join("outside");
     fs::create_dir_all(&outside).unwrap();
     fs::write(outside.join("marker"), "secret").unwrap();
@@ -278,14 +279,14 @@ fn prober(node: &Node, sandbox: &str, name: &str, volume: &Path) -> ContainerSpe
     spec
 }
 
-fn tried(log: &str) -> BTreeMap<String, String> {
+fn parse_outcomes(log: &str) -> BTreeMap<String, String> {
     let lines = log.lines().filter_map(|line| line.strip_prefix("TRIED ")?.split_once(": "));
     lines.map(|(name, outcome)| (name.to_owned(), outcome.to_owned())).collect()
 }
 
 #[host_test(Root)]
-async fn every_known_way_out_is_blocked() {
-    let node = Node::new("escapes");
+async fn blocks_known_escapes() {
+    let node = TestNode::new("escapes");
     node.sandbox("p", true).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
@@ -300,11 +301,11 @@ async fn every_known_way_out_is_blocked() {
     neighbour.env.push(("RUNTIME_TEST_AS".into(), "neighbour".into()));
     user.user = "1000:1000".into();
     user.env.push(("RUNTIME_TEST_AS".into(), "user".into()));
-    // Privileges may be gained as far as the container is concerned: the volume does not let them.
+    // Allow escalation, so that only the volume's `nosuid` prevents it.
     user.security.allow_privilege_escalation = true;
     for (spec, attempts) in [(root, AS_ROOT), (user, AS_USER), (neighbour, AS_NEIGHBOUR)] {
         let (exit, log) = node.run(&spec).await;
-        let outcomes = tried(&log);
+        let outcomes = parse_outcomes(&log);
         let names: Vec<&str> = attempts.iter().map(|(name, _)| *name).collect();
         assert_eq!(outcomes.len(), names.len(), "{exit:?} {log}");
         let escaped: Vec<_> = outcomes.iter().filter(|(_, outcome)| *outcome == "ESCAPED").collect();
@@ -314,13 +315,13 @@ async fn every_known_way_out_is_blocked() {
     node.finish(&["p", "h"]).await;
 }
 
-/// Numbers that descriptors have in the processes that become a container's.
+/// The fd numbers that a starting container process might have open.
 const DESCRIPTORS: std::ops::Range<usize> = 3..64;
 
-/// The kernel's own links lead to whatever a process has open, out of any root (CVE-2024-21626).
+/// Magic links can point outside the rootfs (CVE-2024-21626).
 #[host_test(Root)]
-async fn links_of_the_kernel_lead_nowhere() {
-    let node = Node::new("links");
+async fn magic_links_cannot_escape() {
+    let node = TestNode::new("links");
     node.sandbox("p", false).await;
     let [outside, volume, layer] = ["outside", "volume", "links"].map(|name| node.root.join(name));
     for directory in [&outside, &volume.join("work"), &layer] {
@@ -339,26 +340,26 @@ async fn links_of_the_kernel_lead_nowhere() {
     node.runtime.start_container(&replaced).await.unwrap();
     fs::remove_dir(volume.join("work")).unwrap();
     for number in DESCRIPTORS {
-        let refused = async |name: &str, change: &dyn Fn(&mut ContainerSpec)| {
+        let assert_start_fails = async |name: &str, change: &dyn Fn(&mut ContainerSpec)| {
             let mut spec = node.container("p", &format!("{name}-{number}"), &["pwd"]);
             spec.layers.push(layer.clone());
             change(&mut spec);
             let (exit, log) = node.run(&spec).await;
             assert!(exit.start_error.is_some(), "{name} {number}: {log}");
         };
-        refused("directory", &|spec| spec.working_dir = format!("/proc/self/fd/{number}")).await;
-        refused("image-volume", &|spec| spec.image_volumes = vec![format!("/out-{number}/made")]).await;
+        assert_start_fails("directory", &|spec| spec.working_dir = format!("/proc/self/fd/{number}")).await;
+        assert_start_fails("image-volume", &|spec| spec.image_volumes = vec![format!("/out-{number}/made")]).await;
         let mount = Mount { source: volume.clone(), target: format!("/out-{number}/made"), ..Mount::default() };
-        refused("mount", &|spec| spec.mounts = vec![mount.clone()]).await;
+        assert_start_fails("mount", &|spec| spec.mounts = vec![mount.clone()]).await;
 
         symlink(format!("/proc/self/fd/{number}"), volume.join("work")).unwrap();
-        let executed = node.runtime.exec(&replaced.id, &ExecSpec { args: vec!["pwd".into()], ..ExecSpec::default() }).await;
-        assert!(executed.is_err_and(|why| why.to_string().contains("working directory")), "{number}");
+        let result = node.runtime.exec(&replaced.id, &ExecSpec { args: vec!["pwd".into()], ..ExecSpec::default() }).await;
+        assert!(result.is_err_and(|error| error.to_string().contains("working directory")), "{number}");
         fs::remove_file(volume.join("work")).unwrap();
     }
-    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "nothing was made on the machine");
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 0, "nothing should be created on the host");
 
-    // Where the machine's processes can be seen, the same goes for theirs.
+    // With `hostPID`, this also applies to the magic links of host processes.
     fs::write(outside.join("marker"), "secret").unwrap();
     node.runtime.create_sandbox(&SandboxSpec { host_pid: true, ..support::sandbox("h", false) }).await.unwrap();
     let mut spec = node.container("h", "directory", &["pwd"]);
@@ -370,19 +371,20 @@ async fn links_of_the_kernel_lead_nowhere() {
     for (script, expected) in [("until [ -L /dev/null ]; do :; done", ""), ("cat; echo end", "end\n")] {
         let request = ExecSpec { args: ["sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() };
         let Process { stdout, exit, .. } = node.runtime.exec(&spec.id, &request).await.unwrap();
-        let mut printed = String::new();
-        stdout.unwrap().read_to_string(&mut printed).await.unwrap();
-        assert_eq!((printed.as_str(), exit.await.unwrap()), (expected, 0));
+        let mut output = String::new();
+        stdout.unwrap().read_to_string(&mut output).await.unwrap();
+        assert_eq!((output.as_str(), exit.await.unwrap()), (expected, 0));
     }
     node.finish(&["p", "h"]).await;
 }
 
-/// Any node can be made, and only the usual devices be opened with one: by a container's first program and by those that come later.
+/// Init and exec processes can create any device node, but open only the default devices.
 #[host_test(Root)]
-async fn device_nodes_open_the_usual_devices_only() {
-    let node = Node::new("devices");
+async fn only_default_devices_can_be_opened() {
+    let node = TestNode::new("devices");
     node.sandbox("p", false).await;
-    // The numbers of /dev/null, two first disks, /dev/kmsg. Without a rule against it, a missing disk would be `No such device`.
+    // Device numbers of `/dev/null`, `sda`, `vda` and `/dev/kmsg`. If access were allowed, a
+    // missing disk would report `No such device`.
     let script = "exec 2>&1; cd /dev; mknod made c 1 3 && echo x > made && cat made && echo opened; \
         for numbers in 'b 8 0' 'b 254 0' 'c 1 11'; do rm made; mknod made $numbers && head -c 1 made; done; rm made";
     let expected = format!("opened\n{}", "head: made: Operation not permitted\n".repeat(3));
@@ -392,9 +394,9 @@ async fn device_nodes_open_the_usual_devices_only() {
     node.runtime.start_container(&sleeper).await.unwrap();
     let request = ExecSpec { args: ["sh", "-c", script].map(str::to_owned).to_vec(), ..ExecSpec::default() };
     let Process { stdout, exit, .. } = node.runtime.exec(&sleeper.id, &request).await.unwrap();
-    let mut printed = String::new();
-    stdout.unwrap().read_to_string(&mut printed).await.unwrap();
-    assert_eq!((printed, exit.await.unwrap()), (expected, 0));
+    let mut output = String::new();
+    stdout.unwrap().read_to_string(&mut output).await.unwrap();
+    assert_eq!((output, exit.await.unwrap()), (expected, 0));
 
     let mut privileged = node.container("p", "privileged", &["sh", "-c", "mknod /dev/made c 1 11 && true < /dev/made && echo opened"]);
     privileged.security.privileged = true;
@@ -403,12 +405,12 @@ async fn device_nodes_open_the_usual_devices_only() {
     node.finish(&["p"]).await;
 }
 
-/// There the shim has an open directory of the machine's cgroups, and a program guards devices. A machine with version 1 shows version 2
-/// alone to a process of its own.
+/// On v2 the shim holds a host cgroup fd and BPF filters devices. On a v1 host, rerun those tests
+/// with only cgroup2 mounted.
 #[host_test(Root, Feature("a cgroup v1 host", || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()))]
-fn the_same_with_cgroups_of_version_2() {
+fn blocks_escapes_on_cgroup_v2() {
     let script = r#"umount -l /sys/fs/cgroup && mount -t cgroup2 none /sys/fs/cgroup && exec "$0" "$@""#;
-    for test in ["links_of_the_kernel_lead_nowhere", "device_nodes_open_the_usual_devices_only"] {
+    for test in ["magic_links_cannot_escape", "only_default_devices_can_be_opened"] {
         let mut command = std::process::Command::new("unshare");
         command.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
         let output = command.args(["--exact", test]).output().unwrap();
@@ -417,10 +419,10 @@ fn the_same_with_cgroups_of_version_2() {
     }
 }
 
-/// Before its filter is installed a process may do what the Pod's containers may not.
+/// Tracing a process before its seccomp filter is installed would bypass the filter.
 #[host_test(Root)]
-async fn nobody_is_taken_over_while_it_starts() {
-    let node = Node::new("siblings");
+async fn starting_process_cannot_be_traced() {
+    let node = TestNode::new("siblings");
     node.runtime.create_sandbox(&SandboxSpec { share_processes: true, ..support::sandbox("p", false) }).await.unwrap();
     let volume = node.root.join("volume");
     fs::create_dir_all(&volume).unwrap();
@@ -432,15 +434,14 @@ async fn nobody_is_taken_over_while_it_starts() {
     }
     fs::write(volume.join("enough"), "").unwrap();
     let exit = node.runtime.wait_container(&prober.id).await.unwrap();
-    let outcomes = tried(&node.log(&prober));
+    let outcomes = parse_outcomes(&node.log(&prober));
     assert_eq!(outcomes.into_values().collect::<Vec<_>>(), ["none"], "{exit:?}");
     node.finish(&["p"]).await;
 }
 
-/// What cannot be forbidden is bounded.
 #[host_test(Root)]
-async fn bombs_are_bounded() {
-    let node = Node::new("bombs");
+async fn resource_exhaustion_is_contained() {
+    let node = TestNode::new("bombs");
     node.sandbox("p", false).await;
     let limits = Resources { memory_limit_bytes: Some(32 << 20), pids_limit: Some(16), ..Resources::default() };
     let rows = [
@@ -459,59 +460,59 @@ async fn bombs_are_bounded() {
         let (exit, log) = node.run(&spec).await;
         assert!(exit.oom_killed || log.contains("still") || log.contains("fork"), "{name}: {exit:?} {log}");
         assert!(exit.termination_message.len() <= 4096);
-        let kept: u64 = fs::read_dir(node.root.join("logs")).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
-        assert!(kept < 56 << 20, "{name}: {kept} bytes of logs");
+        let log_bytes: u64 = fs::read_dir(node.root.join("logs")).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).sum();
+        assert!(log_bytes < 56 << 20, "{name}: {log_bytes} bytes of logs");
     }
-    let (exit, log) = node.shell("p", "after", "echo the machine lives").await;
-    assert_eq!((exit.exit_code, log.as_str()), (0, "the machine lives\n"));
+    let (exit, log) = node.shell("p", "after", "echo alive").await;
+    assert_eq!((exit.exit_code, log.as_str()), (0, "alive\n"));
     node.finish(&["p"]).await;
 }
 
-/// Its directory in `/proc`.
-fn shim_of(node: &Node, spec: &ContainerSpec) -> PathBuf {
+/// Returns the `/proc` directory of a container's shim.
+fn shim_proc_dir(node: &TestNode, spec: &ContainerSpec) -> PathBuf {
     let record = node.root.join("runtime/live/sandboxes").join(&spec.sandbox).join("containers").join(&spec.id).join("shim.json");
     let record: serde_json::Value = serde_json::from_slice(&fs::read(record).unwrap()).unwrap();
     format!("/proc/{}", record["Shim"]["pid"]).into()
 }
 
-/// The shim's program cannot be written to, not even by root of the machine through `/proc`: it was started from a read-only mount.
+/// The shim runs from a read-only mount, so even host root cannot overwrite it through `/proc`.
 #[host_test(Root)]
-async fn the_program_behind_a_shim_is_read_only() {
-    let node = Node::new("sealed");
+async fn shim_executable_is_read_only() {
+    let node = TestNode::new("sealed");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
-    let flags = nix::sys::statvfs::statvfs(&shim_of(&node, &spec).join("exe")).unwrap().flags();
+    let flags = nix::sys::statvfs::statvfs(&shim_proc_dir(&node, &spec).join("exe")).unwrap().flags();
     assert!(flags.contains(nix::sys::statvfs::FsFlags::ST_RDONLY), "{flags:?}");
     node.finish(&["p"]).await;
 }
 
-/// What containers mount stays in their copies of the mount namespace that they all begin with (ADR 0035).
+/// Containers mount only in their copies of the template namespace (ADR 0035).
 #[host_test(Root)]
-async fn the_namespace_that_containers_begin_with_stays_empty() {
-    let node = Node::new("empty");
+async fn template_mount_namespace_stays_empty() {
+    let node = TestNode::new("empty");
     node.sandbox("p", false).await;
     let spec = node.container("p", "c", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let is_mount_namespace = |path: &PathBuf| fs::read_link(path).is_ok_and(|target| target.to_string_lossy().starts_with("mnt:"));
-    let descriptors = fs::read_dir(shim_of(&node, &spec).join("fd")).unwrap().map(|entry| entry.unwrap().path());
+    let descriptors = fs::read_dir(shim_proc_dir(&node, &spec).join("fd")).unwrap().map(|entry| entry.unwrap().path());
     let namespaces: Vec<fs::File> = descriptors.filter(is_mount_namespace).map(|path| fs::File::open(path).unwrap()).collect();
     let [namespace] = namespaces.try_into().unwrap();
-    let look = std::thread::spawn(move || {
+    let inspector = std::thread::spawn(move || {
         unshare(CloneFlags::CLONE_FS).unwrap();
         setns(namespace, CloneFlags::CLONE_NEWNS).unwrap();
         let names = |path| fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
         (names("/"), names("/mount"), fs::write("/mount/new", "").unwrap_err().kind())
     });
-    assert_eq!(look.join().unwrap(), (vec!["/mount".into()], vec![], io::ErrorKind::ReadOnlyFilesystem));
+    assert_eq!(inspector.join().unwrap(), (vec!["/mount".into()], vec![], io::ErrorKind::ReadOnlyFilesystem));
     node.finish(&["p"]).await;
 }
 
-/// In a process namespace that containers share, the one that holds it gives nothing away.
+/// The pause process exposes nothing to containers in a shared PID namespace.
 #[host_test(Root)]
-async fn shared_process_namespaces_lead_nowhere() {
-    let node = Node::new("shared");
+async fn pause_process_is_inaccessible() {
+    let node = TestNode::new("shared");
     let spec = SandboxSpec { share_processes: true, ..support::sandbox("p", false) };
     node.runtime.create_sandbox(&spec).await.unwrap();
     let sleeper = node.container("p", "sleeper", &["sleep", "100000"]);
@@ -523,7 +524,7 @@ async fn shared_process_namespaces_lead_nowhere() {
     assert_eq!(exit.exit_code, 0, "{log}");
     let lines: Vec<&str> = log.lines().filter(|line| !line.contains("ermission denied") && !line.contains("not permitted")).collect();
     assert_eq!(lines, ["pause", "0", "0", "1", "pause", "started"], "{log}");
-    // What the ended container left running has ended with it.
+    // The exited container's background process was killed.
     let (_, log) = node.shell("p", "third", "pidof sleep | wc -w").await;
     assert_eq!(log, "1\n");
     node.runtime.signal_container(&sleeper.id, libc::SIGKILL).await.unwrap();

@@ -1,20 +1,18 @@
-//! Programs executed beside a container's own, and connections into sandboxes, on the real machine.
-//!
-//! In: busybox containers through shims. Out: what `Runtime::exec` and `Runtime::dial` promise. Never: sleeps; every wait is for an event.
+//! Tests `Runtime::exec` and `Runtime::dial` with real containers.
 #![allow(clippy::unwrap_used)]
 
 mod support;
 
 use piecework_harness::{host_test, main};
 use piecework_runtime::{Error, ExecSpec, Process, Runtime};
-use support::Node;
+use support::TestNode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-fn words(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn to_args(args: &[&str]) -> Vec<String> {
+    args.iter().map(|arg| (*arg).to_owned()).collect()
 }
 
-async fn text(output: Option<piecework_runtime::Output>) -> String {
+async fn read_to_end(output: Option<piecework_runtime::Output>) -> String {
     let mut text = String::new();
     if let Some(mut output) = output {
         output.read_to_string(&mut text).await.unwrap();
@@ -22,18 +20,18 @@ async fn text(output: Option<piecework_runtime::Output>) -> String {
     text
 }
 
-/// Exit code, standard output, standard error.
-async fn run(node: &Node, id: &str, args: &[&str]) -> (i32, String, String) {
-    let Process { stdout, stderr, exit, .. } = node.runtime.exec(id, &ExecSpec { args: words(args), ..ExecSpec::default() }).await.unwrap();
-    let (out, err, code) = tokio::join!(text(stdout), text(stderr), exit);
+/// Runs an exec and returns its exit code, stdout and stderr.
+async fn run(node: &TestNode, id: &str, args: &[&str]) -> (i32, String, String) {
+    let Process { stdout, stderr, exit, .. } = node.runtime.exec(id, &ExecSpec { args: to_args(args), ..ExecSpec::default() }).await.unwrap();
+    let (out, err, code) = tokio::join!(read_to_end(stdout), read_to_end(stderr), exit);
     (code.unwrap(), out, err)
 }
 
 #[host_test(Root)]
-async fn a_program_is_confined_as_its_container() {
-    let node = Node::new("exec");
+async fn exec_has_the_containers_confinement() {
+    let node = TestNode::new("exec");
     node.sandbox("p", true).await;
-    let rights =
+    let privileges =
         |process: &str| format!("grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:)' /proc/{process}/status; cat /proc/{process}/cgroup");
     for (name, user, home) in [("root", "", "/root"), ("app", "app", "/home/app")] {
         let mut spec = node.container("p", name, &["sleep", "100000"]);
@@ -41,12 +39,12 @@ async fn a_program_is_confined_as_its_container() {
         spec.working_dir = "/tmp".into();
         spec.env.push(("TOKEN".into(), "secret".into()));
         node.runtime.start_container(&spec).await.unwrap();
-        let (_, container, _) = run(&node, &spec.id, &["sh", "-c", &rights("1")]).await;
-        let (code, program, errors) = run(&node, &spec.id, &["sh", "-c", &rights("self")]).await;
+        let (_, container, _) = run(&node, &spec.id, &["sh", "-c", &privileges("1")]).await;
+        let (code, program, errors) = run(&node, &spec.id, &["sh", "-c", &privileges("self")]).await;
         assert_eq!((code, program.as_str(), errors.as_str()), (0, container.as_str(), ""), "{name}");
         assert!(program.contains("Seccomp:\t2") && program.contains("NoNewPrivs:\t1"), "{name}: {program}");
-        let (_, surroundings, _) = run(&node, &spec.id, &["sh", "-c", "pwd; echo $TOKEN; echo $HOME; umask"]).await;
-        assert_eq!(surroundings, format!("/tmp\nsecret\n{home}\n0022\n"), "{name}");
+        let (_, environment, _) = run(&node, &spec.id, &["sh", "-c", "pwd; echo $TOKEN; echo $HOME; umask"]).await;
+        assert_eq!(environment, format!("/tmp\nsecret\n{home}\n0022\n"), "{name}");
         let (_, descriptors, _) = run(&node, &spec.id, &["sh", "-c", "ls /proc/$$/fd; true"]).await;
         assert_eq!(descriptors, "0\n1\n2\n", "{name}: nothing leaks");
     }
@@ -58,8 +56,8 @@ async fn a_program_is_confined_as_its_container() {
 }
 
 #[host_test(Root)]
-async fn streams_codes_and_refusals() {
-    let node = Node::new("exec-streams");
+async fn exec_streams_exit_codes_and_errors() {
+    let node = TestNode::new("exec-streams");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
@@ -68,19 +66,19 @@ async fn streams_codes_and_refusals() {
     // A real-time signal.
     assert_eq!(run(&node, &spec.id, &["sh", "-c", "kill -35 $$"]).await.0, 163);
     let Process { stdin, stdout, exit, .. } =
-        node.runtime.exec(&spec.id, &ExecSpec { args: words(&["cat"]), stdin: true, ..ExecSpec::default() }).await.unwrap();
+        node.runtime.exec(&spec.id, &ExecSpec { args: to_args(&["cat"]), stdin: true, ..ExecSpec::default() }).await.unwrap();
     let mut stdin = stdin.unwrap();
     let sent = "0123456789".repeat(30_000);
     let write = async {
         stdin.write_all(sent.as_bytes()).await.unwrap();
         drop(stdin);
     };
-    let ((), got, code) = tokio::join!(write, text(stdout), exit);
-    assert_eq!((got == sent, code.unwrap()), (true, 0));
-    let refused = |error: Option<Error>| error.map(|error| error.to_string()).unwrap_or_default();
-    let exec = async |args: &[&str]| node.runtime.exec(&spec.id, &ExecSpec { args: words(args), ..ExecSpec::default() }).await.err();
-    assert_eq!(refused(exec(&["nonesuch"]).await), "exec: \"nonesuch\": executable file not found in $PATH");
-    assert_eq!(refused(exec(&["/etc/not-executable"]).await), "exec: \"/etc/not-executable\": permission denied");
+    let ((), received, code) = tokio::join!(write, read_to_end(stdout), exit);
+    assert_eq!((received == sent, code.unwrap()), (true, 0));
+    let message = |error: Option<Error>| error.map(|error| error.to_string()).unwrap_or_default();
+    let exec = async |args: &[&str]| node.runtime.exec(&spec.id, &ExecSpec { args: to_args(args), ..ExecSpec::default() }).await.err();
+    assert_eq!(message(exec(&["nonesuch"]).await), "exec: \"nonesuch\": executable file not found in $PATH");
+    assert_eq!(message(exec(&["/etc/not-executable"]).await), "exec: \"/etc/not-executable\": permission denied");
     node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
     node.runtime.wait_container(&spec.id).await.unwrap();
     assert!(matches!(exec(&["true"]).await, Some(Error::NotFound(_))));
@@ -89,44 +87,44 @@ async fn streams_codes_and_refusals() {
 }
 
 #[host_test(Root)]
-async fn a_program_ends_with_its_container() {
-    let node = Node::new("exec-end");
+async fn exec_dies_with_its_container() {
+    let node = TestNode::new("exec-end");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    let process = node.runtime.exec(&spec.id, &ExecSpec { args: words(&["sleep", "100000"]), ..ExecSpec::default() }).await.unwrap();
+    let process = node.runtime.exec(&spec.id, &ExecSpec { args: to_args(&["sleep", "100000"]), ..ExecSpec::default() }).await.unwrap();
     node.runtime.signal_container(&spec.id, libc::SIGKILL).await.unwrap();
     assert_eq!(process.exit.await.unwrap(), 137);
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn a_program_that_nobody_waits_for_may_end() {
-    let node = Node::new("exec-caller");
+async fn kill_on_drop_kills_the_process_group() {
+    let node = TestNode::new("exec-caller");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
-    // Its child holds the pipe as well: both are gone when there is nothing more to read.
-    let script = words(&["sh", "-c", "sleep 100000 & sleep 100000"]);
-    let request = ExecSpec { args: script, ends_with_caller: true, ..ExecSpec::default() };
+    // The background child also holds the pipe, so EOF proves that both have exited.
+    let script = to_args(&["sh", "-c", "sleep 100000 & sleep 100000"]);
+    let request = ExecSpec { args: script, kill_on_drop: true, ..ExecSpec::default() };
     let Process { stdout, exit, .. } = node.runtime.exec(&spec.id, &request).await.unwrap();
     drop(exit);
-    let mut printed = Vec::new();
-    stdout.unwrap().read_to_end(&mut printed).await.unwrap();
-    assert!(printed.is_empty());
+    let mut output = Vec::new();
+    stdout.unwrap().read_to_end(&mut output).await.unwrap();
+    assert!(output.is_empty());
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
 async fn a_terminal_has_a_size_and_hangs_up() {
-    let node = Node::new("exec-terminal");
+    let node = TestNode::new("exec-terminal");
     node.sandbox("p", false).await;
     let spec = node.container("p", "main", &["sleep", "100000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let script = "tty; read line; stty size; trap 'echo hung up > /hangup' HUP; cat";
     let process = node
         .runtime
-        .exec(&spec.id, &ExecSpec { args: words(&["sh", "-c", script]), stdin: true, tty: true, ..ExecSpec::default() })
+        .exec(&spec.id, &ExecSpec { args: to_args(&["sh", "-c", script]), stdin: true, tty: true, ..ExecSpec::default() })
         .await
         .unwrap();
     let (mut stdin, mut stdout) = (process.stdin.unwrap(), process.stdout.unwrap());
@@ -134,14 +132,14 @@ async fn a_terminal_has_a_size_and_hangs_up() {
     let terminal = process.terminal.unwrap();
     terminal.resize(101, 37).unwrap();
     stdin.write_all(b"go\n").await.unwrap();
-    let mut seen = String::new();
-    while !seen.contains("37 101") {
+    let mut received = String::new();
+    while !received.contains("37 101") {
         let mut buffer = [0; 1000];
         let count = stdout.read(&mut buffer).await.unwrap();
-        assert!(count > 0, "{seen}");
-        seen.push_str(&String::from_utf8_lossy(&buffer[..count]));
+        assert!(count > 0, "{received}");
+        received.push_str(&String::from_utf8_lossy(&buffer[..count]));
     }
-    assert!(seen.contains("/dev/pts/0"), "{seen}");
+    assert!(received.contains("/dev/pts/0"), "{received}");
     drop((stdin, stdout, terminal));
     // SIGHUP ends it; the exact code is the shell's.
     process.exit.await.unwrap();
@@ -149,8 +147,8 @@ async fn a_terminal_has_a_size_and_hangs_up() {
 }
 
 #[host_test(Root)]
-async fn connections_into_a_sandbox() {
-    let node = Node::new("dial");
+async fn dials_into_a_sandbox() {
+    let node = TestNode::new("dial");
     node.sandbox("p", true).await;
     let spec = node.container("p", "main", &["nc", "-ll", "-p", "8080", "-e", "cat"]);
     node.runtime.start_container(&spec).await.unwrap();
@@ -158,11 +156,11 @@ async fn connections_into_a_sandbox() {
     assert_eq!(code, 0);
     let mut socket = node.runtime.dial("p", 8080).await.unwrap();
     socket.write_all(b"hello").await.unwrap();
-    let mut answer = [0; 5];
-    socket.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"hello");
-    let refused = node.runtime.dial("p", 9).await.err().map(|error| error.to_string()).unwrap_or_default();
-    assert!(refused.to_lowercase().contains("connection refused"), "{refused}");
+    let mut response = [0; 5];
+    socket.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"hello");
+    let message = node.runtime.dial("p", 9).await.err().map(|error| error.to_string()).unwrap_or_default();
+    assert!(message.to_lowercase().contains("connection refused"), "{message}");
     assert!(matches!(node.runtime.dial("nobody", 80).await.err(), Some(Error::NotFound(_))));
     node.finish(&["p"]).await;
 }

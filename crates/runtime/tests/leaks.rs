@@ -1,7 +1,6 @@
-//! Many Pods come and go, many containers outlive their agent: nothing is left behind, nothing is lost.
+//! Tests that Pod churn leaks nothing and that containers survive an agent crash.
 //!
-//! In: how many (`RUNTIME_TEST_PODS`, `RUNTIME_TEST_CONTAINERS`; few by default). Out: the machine as it was before.
-//! Never: relies on time: everything waited for is an event.
+//! `RUNTIME_TEST_PODS` and `RUNTIME_TEST_CONTAINERS` raise the small default counts.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -22,31 +21,31 @@ use piecework_runtime::{
         state::{directories::Directories, records},
     },
 };
-use support::{Node, container, options, sandbox, traces};
+use support::{TestNode, container, options, sandbox, leftovers};
 
-const STAND_IN: &str = "RUNTIME_TEST_LEAKS_ROOT";
-/// Pods at a time.
+const AGENT_ROOT_VAR: &str = "RUNTIME_TEST_LEAKS_ROOT";
+/// Pods that run concurrently.
 const CONCURRENCY: usize = 8;
 
-fn number(name: &str, default: usize) -> usize {
+fn env_count(name: &str, default: usize) -> usize {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-fn descriptors() -> usize {
+fn open_fd_count() -> usize {
     fs::read_dir("/proc/self/fd").unwrap().count()
 }
 
 #[host_test(Root)]
 #[tokio::main]
-async fn pods_that_come_and_go_leave_nothing() {
-    let node = Arc::new(Node::new("leaks"));
-    // What is made once: the spawner, the bridge, the runtime's own descriptors.
+async fn pod_churn_leaks_nothing() {
+    let node = Arc::new(TestNode::new("leaks"));
+    // Warm up, so that one-time resources such as the spawner and bridge are not counted.
     node.sandbox("first", true).await;
     node.run(&node.container("first", "c", &["true"])).await;
     node.runtime.remove_sandbox("first").await.unwrap();
     node.runtime.close_empty().await.unwrap();
-    let open = descriptors();
-    let pods = number("RUNTIME_TEST_PODS", 40);
+    let initial_fds = open_fd_count();
+    let pods = env_count("RUNTIME_TEST_PODS", 40);
     let permits = Arc::new(tokio::sync::Semaphore::new(CONCURRENCY));
     let mut tasks = Vec::new();
     for pod in 0..pods {
@@ -67,15 +66,15 @@ async fn pods_that_come_and_go_leave_nothing() {
     }
     assert_eq!(node.runtime.list().await.unwrap(), []);
     node.runtime.close_empty().await.unwrap();
-    assert_eq!(traces(&node.root), Vec::<String>::new());
-    let left: Vec<_> =
+    assert_eq!(leftovers(&node.root), Vec::<String>::new());
+    let leftovers: Vec<_> =
         ["live", "intents", "roots"].iter().flat_map(|name| fs::read_dir(node.root.join("runtime").join(name)).unwrap()).collect();
-    assert!(left.is_empty(), "{left:?}");
-    assert!(descriptors() <= open, "{} descriptors, {open} before", descriptors());
+    assert!(leftovers.is_empty(), "{leftovers:?}");
+    assert!(open_fd_count() <= initial_fds, "{} descriptors, {initial_fds} before", open_fd_count());
 }
 
-/// Says that it runs, waits for a line in its pipe, and ends with that number.
-fn waiting(root: &Path, index: usize) -> ContainerSpec {
+/// Returns a container that records its start, then exits with the code that it reads from a FIFO.
+fn blocking_container(root: &Path, index: usize) -> ContainerSpec {
     let script = format!("echo run >> /v/runs-{index}; echo begun; read code < /v/pipe-{index}; echo ending; exit $code");
     let mut spec = container(root, &pod(index), &format!("c{index}"), &["sh", "-c", &script]);
     spec.mounts = vec![Mount { source: root.join("volume"), target: "/v".into(), ..Mount::default() }];
@@ -88,7 +87,7 @@ fn pod(index: usize) -> String {
 }
 
 fn main() {
-    match std::env::var_os(STAND_IN) {
+    match std::env::var_os(AGENT_ROOT_VAR) {
         Some(root) => run_agent(root.into()),
         // Concurrent tests would change the descriptor count of this process.
         None => piecework_harness::run_serially(),
@@ -100,12 +99,12 @@ fn main() {
 async fn run_agent(root: PathBuf) {
     let runtime = LinuxRuntime::open(options(&root)).unwrap();
     let mut tasks = Vec::new();
-    for index in 0..number("RUNTIME_TEST_CONTAINERS", 20) {
+    for index in 0..env_count("RUNTIME_TEST_CONTAINERS", 20) {
         if index % 4 == 0 {
             runtime.create_sandbox(&sandbox(&pod(index), true)).await.unwrap();
         }
         let (runtime, root) = (runtime.clone(), root.clone());
-        tasks.push(tokio::spawn(async move { runtime.start_container(&waiting(&root, index)).await.unwrap() }));
+        tasks.push(tokio::spawn(async move { runtime.start_container(&blocking_container(&root, index)).await.unwrap() }));
     }
     for task in tasks {
         assert!(matches!(task.await.unwrap().state, ContainerState::Running { .. }));
@@ -116,8 +115,8 @@ async fn run_agent(root: PathBuf) {
 
 #[host_test(Root)]
 #[tokio::main]
-async fn containers_outlive_an_agent_that_is_killed() {
-    let count = number("RUNTIME_TEST_CONTAINERS", 20);
+async fn containers_outlive_a_killed_agent() {
+    let count = env_count("RUNTIME_TEST_CONTAINERS", 20);
     let root = PathBuf::from(format!("/tmp/runtime/outlive-{}", std::process::id()));
     fs::create_dir_all(root.join("logs")).unwrap();
     fs::create_dir_all(root.join("volume")).unwrap();
@@ -126,25 +125,25 @@ async fn containers_outlive_an_agent_that_is_killed() {
         let pipe = root.join(format!("volume/pipe-{index}"));
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
     }
-    let mut agent = Command::new(std::env::current_exe().unwrap()).env(STAND_IN, &root).stdout(Stdio::piped()).spawn().unwrap();
+    let mut agent = Command::new(std::env::current_exe().unwrap()).env(AGENT_ROOT_VAR, &root).stdout(Stdio::piped()).spawn().unwrap();
     let started = BufReader::new(agent.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "STARTED");
     agent.kill().unwrap();
     agent.wait().unwrap();
     assert!(started);
-    // Half of them end while there is no agent.
-    let end = |index: usize| fs::write(root.join(format!("volume/pipe-{index}")), format!("{}\n", index % 100)).unwrap();
-    (0..count / 2).for_each(end);
-    let node = Node { root: root.clone(), runtime: LinuxRuntime::open(options(&root)).unwrap() };
+    // Half of them exit while the agent is down.
+    let finish = |index: usize| fs::write(root.join(format!("volume/pipe-{index}")), format!("{}\n", index % 100)).unwrap();
+    (0..count / 2).for_each(finish);
+    let node = TestNode { root: root.clone(), runtime: LinuxRuntime::open(options(&root)).unwrap() };
     for index in 0..count {
-        let again = node.runtime.start_container(&waiting(&root, index)).await.unwrap();
-        match again.state {
+        let status = node.runtime.start_container(&blocking_container(&root, index)).await.unwrap();
+        match status.state {
             ContainerState::Running { .. } => {}
             ContainerState::Exited(exit) => assert!(index < count / 2 && !exit.lost, "{index}: {exit:?}"),
         }
     }
-    (count / 2..count).for_each(end);
+    (count / 2..count).for_each(finish);
     for index in 0..count {
-        let spec = waiting(&root, index);
+        let spec = blocking_container(&root, index);
         let exit = node.runtime.wait_container(&spec.id).await.unwrap();
         assert_eq!((exit.exit_code, exit.lost), ((index % 100) as i32, false), "{index}: {exit:?}");
         assert_eq!(node.log(&spec), "begun\nending\n");
@@ -154,45 +153,46 @@ async fn containers_outlive_an_agent_that_is_killed() {
     node.finish(&pods.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
 
-/// More than may await clearing are in line for the only thread before the one who clears.
+/// More removals than the trash queue holds are ahead of the cleanup worker on the only blocking
+/// thread.
 #[host_test(Root)]
-fn many_removals_at_once_leave_a_thread_for_clearing() {
+fn concurrent_removals_do_not_starve_cleanup() {
     tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap().block_on(async {
-        let (node, ids) = (Node::new("crowd"), Vec::from_iter((0..260).map(|number| format!("p{number}"))));
+        let (node, ids) = (TestNode::new("burst"), Vec::from_iter((0..260).map(|number| format!("p{number}"))));
         for id in &ids {
             node.sandbox(id, false).await;
         }
-        let (free, busy) = std::sync::mpsc::channel::<()>();
-        tokio::task::spawn_blocking(move || busy.recv());
-        let (mut removals, (begins, mut begun)) = (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
+        let (release, blocker) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || blocker.recv());
+        let (mut removals, (started_sender, mut started_receiver)) = (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
         for id in ids.clone() {
-            let (runtime, begins) = (node.runtime.clone(), begins.clone());
+            let (runtime, started_sender) = (node.runtime.clone(), started_sender.clone());
             removals.spawn(async move {
-                begins.send(()).unwrap();
+                started_sender.send(()).unwrap();
                 runtime.remove_sandbox(&id).await.unwrap();
             });
         }
         for _ in &ids {
-            begun.recv().await;
+            started_receiver.recv().await;
         }
-        drop(free);
+        drop(release);
         removals.join_all().await;
         node.finish(&[]).await;
     });
 }
 
 #[host_test(Root)]
-async fn a_creation_that_cannot_be_undone_keeps_no_address() {
-    let node = Node::new("not-undone");
-    // For the filesystem that sandboxes lie in.
+async fn failed_rollback_releases_the_address() {
+    let node = TestNode::new("not-undone");
+    // Mounts the state tmpfs.
     node.sandbox("other", false).await;
-    // A record that cannot be read stops the removal where the lack of descriptors does.
+    // An unreadable record fails the rollback at the same point as fd exhaustion would.
     let obstacle = Directories::new(node.root.join("runtime")).container("p", "c").unwrap();
     fs::create_dir_all(obstacle.join(records::CONTAINER)).unwrap();
     let spec = SandboxSpec { sysctls: vec![("kernel.core_pattern".into(), "x".into())], ..sandbox("p", true) };
-    let refused = node.runtime.create_sandbox(&spec).await.unwrap_err().to_string();
-    assert!(refused.contains("belongs to the whole machine"), "{refused}");
+    let error = node.runtime.create_sandbox(&spec).await.unwrap_err().to_string();
+    assert!(error.contains("is not namespaced"), "{error}");
     fs::remove_dir_all(obstacle).unwrap();
-    // The bridge stays while an address is taken.
+    // A leaked address would keep the bridge alive and fail this check.
     node.finish(&["p", "other"]).await;
 }

@@ -1,7 +1,5 @@
-//! Pods reach each other, the host and, through it, other networks.
-//!
-//! In: sandboxes with a network of their own, HTTP servers on the bridge and in a namespace beyond the host. Out: answers.
-//! Never: uses a network outside this machine.
+//! Tests connectivity between Pods, the host and external networks, which local network namespaces
+//! simulate.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -17,10 +15,10 @@ use std::{
 use piecework_harness::{host_test, main};
 use piecework_runtime::{
     Runtime,
-    forwarding::{AddressRange, Delivery, Forwarding, HostPort, OnlyHere, Protocol, Virtual},
+    forwarding::{AddressRange, ServiceBackends, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress},
     linux::{LinuxRuntime, state::directories::Directories},
 };
-use support::{Node, options};
+use support::{TestNode, options};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -31,19 +29,19 @@ fn ip(arguments: &str) {
     assert!(output.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Answers one HTTP request with the address that it came from.
-async fn answer_once(listener: TcpListener) {
-    let (mut stream, from) = listener.accept().await.unwrap();
+/// Responds to one HTTP request with the client's address.
+async fn serve_once(listener: TcpListener) {
+    let (mut stream, peer) = listener.accept().await.unwrap();
     let mut request = [0; 1024];
     let _ = stream.read(&mut request).await.unwrap();
-    let body = format!("from {}\n", from.ip());
-    let answer = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    let body = format!("from {}\n", peer.ip());
+    let response = format!("HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(response.as_bytes()).await.unwrap();
 }
 
 #[host_test(Root)]
 async fn loopback_host_and_other_pods() {
-    let node = Node::new("net");
+    let node = TestNode::new("net");
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
     let list = node.runtime.list().await.unwrap();
@@ -51,7 +49,7 @@ async fn loopback_host_and_other_pods() {
     let gateway = a.rsplit_once('.').map(|(network, _)| format!("{network}.1")).unwrap();
     let listener = TcpListener::bind((gateway.as_str(), 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let server = tokio::spawn(answer_once(listener));
+    let server = tokio::spawn(serve_once(listener));
     let script = format!(
         "ping -c 1 -W 5 127.0.0.1 >/dev/null && echo lo; ping -c 1 -W 5 {b} >/dev/null && echo pod; wget -qO- http://{gateway}:{port}/; grep -c {a} /etc/hosts"
     );
@@ -61,14 +59,14 @@ async fn loopback_host_and_other_pods() {
     node.finish(&["a", "b"]).await;
 }
 
-/// Pods keep the gateway's hardware address for a while: one that changed would cut them off, from names above all.
+/// Pods cache the gateway's MAC address, so a change would interrupt their traffic, including DNS.
 #[host_test(Root)]
-async fn the_gateway_stays_where_it_was_when_other_pods_come() {
-    let node = Node::new("mac");
+async fn bridge_mac_address_is_stable() {
+    let node = TestNode::new("mac");
     let bridge = Directories::new(node.root.join("runtime")).bridge();
     let address = || fs::read_to_string(format!("/sys/class/net/{bridge}/address")).unwrap();
     node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
-    // Before the first: any port would take its place.
+    // Read it before the first port is added, which would otherwise change it.
     let before = address();
     node.sandbox("a", true).await;
     assert_eq!(address(), before);
@@ -77,23 +75,24 @@ async fn the_gateway_stays_where_it_was_when_other_pods_come() {
     node.finish(&["a", "b"]).await;
 }
 
-/// Whether the next sandbox has the network namespace of sandbox `a`, after a container with that capability has run this script in it.
-async fn serves_again(node: &Node, script: &str, capability: Option<&str>) -> bool {
-    // Open, so that no other namespace gets its number.
+/// Runs `script` in sandbox `a`, recreates the sandbox and returns whether its network namespace
+/// was reused.
+async fn netns_is_reused(node: &TestNode, script: &str, capability: Option<&str>) -> bool {
+    // Hold it open so that its inode number is not reused.
     let open = || fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
     let before = open();
     let mut spec = node.container("a", "c", &["sh", "-c", script]);
     spec.security.add_capabilities = capability.map(str::to_owned).into_iter().collect();
     node.run(&spec).await;
     node.runtime.remove_sandbox("a").await.unwrap();
-    // With the same id it is made when the other one has been cleared away.
+    // Reusing the ID waits for cleanup of the old sandbox.
     node.sandbox("a", true).await;
     open().metadata().unwrap().ino() == before.metadata().unwrap().ino()
 }
 
 #[host_test(Root)]
-async fn a_network_namespace_serves_again_if_nobody_used_it() {
-    let node = Node::new("spare");
+async fn reuses_only_unused_network_namespaces() {
+    let node = TestNode::new("spare");
     let gateway = node.runtime.pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap().unwrap().gateway;
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
@@ -102,7 +101,7 @@ async fn a_network_namespace_serves_again_if_nobody_used_it() {
         [0, 1].map(|index| list[index].ip.clone().unwrap().parse().unwrap())
     };
     let [first, b] = addresses().await;
-    assert!(serves_again(&node, "true", None).await);
+    assert!(netns_is_reused(&node, "true", None).await);
     let [a, _] = addresses().await;
     assert_ne!(a, first);
     let [w, x, y, z] = a.octets();
@@ -115,84 +114,84 @@ async fn a_network_namespace_serves_again_if_nobody_used_it() {
     assert_eq!(log, format!("{a}/32\nether 0a:58:{w:02x}:{x:02x}:{y:02x}:{z:02x}\n1\nno IPv6\ngateway\npod\n"));
     let (_, log) = node.shell("b", "outside", &format!("ping -c 1 -W 5 {a} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
-    assert!(!serves_again(&node, "true", None).await, "it has answered");
-    assert!(!serves_again(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "only to itself");
-    assert!(!serves_again(&node, &format!("wget -qO- http://{gateway}:1/"), None).await, "in vain");
-    assert!(!serves_again(&node, "true", Some("NET_ADMIN")).await, "it could change everything");
+    assert!(!netns_is_reused(&node, "true", None).await, "sent replies");
+    assert!(!netns_is_reused(&node, "ping -c 1 -W 5 127.0.0.1", None).await, "used loopback");
+    assert!(!netns_is_reused(&node, &format!("wget -qO- http://{gateway}:1/"), None).await, "attempted a connection");
+    assert!(!netns_is_reused(&node, "true", Some("NET_ADMIN")).await, "had NET_ADMIN");
     assert!(node.runtime.dial("a", 1).await.is_err());
-    assert!(!serves_again(&node, "true", None).await, "somebody was in it");
-    assert!(serves_again(&node, "true", None).await);
+    assert!(!netns_is_reused(&node, "true", None).await, "was dialed");
+    assert!(netns_is_reused(&node, "true", None).await);
     node.finish(&["a", "b"]).await;
 }
 
 #[host_test(Root)]
-async fn what_a_pod_wrote_last_arrives_until_another_has_its_address() {
+async fn pending_data_is_sent_until_the_address_is_reused() {
     // More than the receive window, but within the send buffer: Linux 6.1 blocks at about 15,000.
     const BYTES: usize = 8_000;
-    let node = Node::new("last");
-    // With room for one Pod.
+    let node = TestNode::new("last");
+    // A subnet with a single Pod address.
     let (range, services) = ("10.251.7.0/30".parse().unwrap(), "10.96.0.0/12".parse().unwrap());
     node.runtime.choose_network(Some(range), 0, services, &[]).await.unwrap();
     let gateway = node.runtime.pod_network(services).await.unwrap().unwrap().gateway;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    // So the most stays with the sender.
+    // Keep most of the data in the sender's buffer.
     socket.set_recv_buffer_size(1).unwrap();
     socket.bind((gateway, 0).into()).unwrap();
     let listener = socket.listen(2).unwrap();
     let port = listener.local_addr().unwrap().port();
     node.sandbox("a", true).await;
     let before = fs::File::open(node.root.join("runtime/live/sandboxes/a/namespace-net")).unwrap();
-    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).veth_of_namespace(before.metadata().unwrap().ino());
+    let outer = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).namespace_veth(before.metadata().unwrap().ino());
     node.shell("a", "sender", &format!("nc {gateway} {port} -e dd if=/dev/zero bs={BYTES} count=1 status=none")).await;
     node.runtime.remove_sandbox("a").await.unwrap();
-    // Without an address, and when the other one has been cleared away.
+    // Wait for cleanup without taking the address.
     node.sandbox("a", false).await;
-    let mut arrived = Vec::new();
-    listener.accept().await.unwrap().0.read_to_end(&mut arrived).await.unwrap();
-    assert_eq!(arrived.len(), BYTES);
+    let mut received = Vec::new();
+    listener.accept().await.unwrap().0.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received.len(), BYTES);
     node.sandbox("b", true).await;
-    assert!(!Path::new("/sys/class/net").join(outer).exists(), "two have one address");
+    assert!(!Path::new("/sys/class/net").join(outer).exists(), "the old interface still has the address");
     node.finish(&["a", "b"]).await;
 }
 
 #[host_test(Root)]
-async fn a_pod_keeps_its_network_when_another_agent_takes_over() {
-    let node = Node::new("takeover");
+async fn pod_network_survives_agent_restart() {
+    let node = TestNode::new("takeover");
     node.sandbox("a", true).await;
     node.sandbox("b", true).await;
     let b = node.runtime.list().await.unwrap()[1].ip.clone().unwrap();
-    let second = Node { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
+    let second = TestNode { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
     let (_, log) = second.shell("a", "c", &format!("ping -c 1 -W 5 {b} >/dev/null && echo pod")).await;
     assert_eq!(log, "pod\n");
     second.finish(&["a", "b"]).await;
 }
 
-/// Node ports and Services go on while a server starts.
+/// Node ports and Services keep working while the server restarts.
 #[host_test(Root)]
-async fn rules_stay_until_another_agent_has_its_own() {
-    let node = Node::new("rules");
+async fn rules_persist_until_replaced_after_restart() {
+    let node = TestNode::new("rules");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
     let rules = || String::from_utf8(Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap().stdout).unwrap();
-    let to = |port: u16| {
+    let with_host_port = |port: u16| {
         let port = HostPort { address: None, protocol: Protocol::Tcp, port };
         Forwarding { host_ports: [(port, SocketAddrV4::new(gateway, 80))].into(), ..Forwarding::default() }
     };
-    node.runtime.forward(&to(39_482)).await.unwrap();
-    let second = Node { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
+    node.runtime.forward(&with_host_port(39_482)).await.unwrap();
+    let second = TestNode { root: node.root.clone(), runtime: LinuxRuntime::open(options(&node.root)).unwrap() };
     second.runtime.pod_network(range).await.unwrap();
     assert!(rules().contains("39482"), "{}", rules());
-    second.runtime.forward(&to(39_483)).await.unwrap();
+    second.runtime.forward(&with_host_port(39_483)).await.unwrap();
     assert!(rules().contains("39483") && !rules().contains("39482"), "{}", rules());
     second.finish(&[]).await;
 }
 
-/// A Pod may send whatever it likes on the bridge, also that it is the way to everywhere.
+/// Any Pod could advertise itself as a default router on the bridge.
 #[host_test(Root, KernelFile("/proc/sys/net/ipv6"))]
-async fn nobody_listens_to_ipv6_routers() {
+async fn ignores_ipv6_router_advertisements() {
     let file = |interface: &str| format!("/proc/sys/net/ipv6/conf/{interface}/accept_ra");
-    let node = Node::new("routers");
+    let node = TestNode::new("routers");
     node.sandbox("a", true).await;
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
     assert_eq!(fs::read_to_string(file(&bridge)).unwrap(), "0\n");
@@ -202,32 +201,32 @@ async fn nobody_listens_to_ipv6_routers() {
 }
 
 #[host_test(Root, Program("nft"))]
-async fn other_networks_see_the_hosts_address() {
-    let node = Node::new("nat");
-    let beyond = format!("pwt{}", std::process::id());
-    ip(&format!("netns add {beyond}"));
-    ip(&format!("link add {beyond}o type veth peer name {beyond}i netns {beyond}"));
-    ip(&format!("addr add 198.51.100.1/30 dev {beyond}o"));
-    ip(&format!("link set {beyond}o up"));
-    ip(&format!("-n {beyond} addr add 198.51.100.2/30 dev {beyond}i"));
-    ip(&format!("-n {beyond} link set {beyond}i up"));
-    let namespace = beyond.clone();
-    let (address_of_server, known) = tokio::sync::oneshot::channel();
+async fn masquerades_external_traffic() {
+    let node = TestNode::new("nat");
+    let external = format!("pwt{}", std::process::id());
+    ip(&format!("netns add {external}"));
+    ip(&format!("link add {external}o type veth peer name {external}i netns {external}"));
+    ip(&format!("addr add 198.51.100.1/30 dev {external}o"));
+    ip(&format!("link set {external}o up"));
+    ip(&format!("-n {external} addr add 198.51.100.2/30 dev {external}i"));
+    ip(&format!("-n {external} link set {external}i up"));
+    let namespace = external.clone();
+    let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
     let server = std::thread::spawn(move || {
         let file = fs::File::open(format!("/run/netns/{namespace}")).unwrap();
         nix::sched::setns(file, nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
         tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let listener = TcpListener::bind("198.51.100.2:0").await.unwrap();
-            address_of_server.send(listener.local_addr().unwrap()).unwrap();
-            answer_once(listener).await;
+            address_sender.send(listener.local_addr().unwrap()).unwrap();
+            serve_once(listener).await;
         });
     });
     node.sandbox("a", true).await;
-    let address = known.await.unwrap();
+    let address = address_receiver.await.unwrap();
     let (exit, log) = node.shell("a", "client", &format!("wget -qO- http://{address}/")).await;
-    ip(&format!("link del {beyond}o"));
-    ip(&format!("netns del {beyond}"));
-    // Without a route back to Pods there is an answer only if the request came with the host's address.
+    ip(&format!("link del {external}o"));
+    ip(&format!("netns del {external}"));
+    // There is no route back to Pods, so a response requires masquerading.
     assert_eq!(log, "from 198.51.100.1\n", "{exit:?}");
     server.join().unwrap();
     node.finish(&["a"]).await;
@@ -236,12 +235,12 @@ async fn other_networks_see_the_hosts_address() {
     assert!(!String::from_utf8_lossy(&tables.stdout).contains(&table));
 }
 
-/// Answers with its own name what comes in on a port, for ever.
-const ANSWERING: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%s\\n' \"$0\" | nc -l -p 8080 -w 5 >/dev/null; done";
+/// An HTTP server that responds with its name.
+const SERVER_SCRIPT: &str = "while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\n%s\\n' \"$0\" | nc -l -p 8080 -w 5 >/dev/null; done";
 
 #[host_test(Root)]
 async fn services_and_host_ports() {
-    let node = Node::new("svc");
+    let node = TestNode::new("svc");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let network = node.runtime.pod_network(range).await.unwrap().unwrap();
     for name in ["a", "b", "c"] {
@@ -252,24 +251,24 @@ async fn services_and_host_ports() {
     let [a, b, c] = ["a", "b", "c"].map(address);
     assert!(network.range.contains(a) && !range.contains(a));
     for name in ["a", "b"] {
-        let mut server = node.container(name, "server", &["sh", "-c", ANSWERING, name]);
+        let mut server = node.container(name, "server", &["sh", "-c", SERVER_SCRIPT, name]);
         server.id = format!("{name}-server");
         node.runtime.start_container(&server).await.unwrap();
     }
-    let at = |address: Ipv4Addr| SocketAddrV4::new(address, 8080);
-    let service = |last: u8| Virtual { address: Ipv4Addr::new(10, 96, 0, last), protocol: Protocol::Tcp, port: 80 };
-    let plain = |endpoints: &[SocketAddrV4]| Delivery { endpoints: endpoints.to_vec(), sticky_seconds: None };
-    let mut forwarding = Forwarding { virtual_range: Some(range), ..Forwarding::default() };
-    forwarding.services.insert(service(7), plain(&[at(a)]));
-    forwarding.services.insert(service(8), plain(&[at(a), at(b)]));
-    forwarding.services.insert(service(9), Delivery { endpoints: vec![at(a), at(b)], sticky_seconds: Some(60) });
+    let endpoint = |address: Ipv4Addr| SocketAddrV4::new(address, 8080);
+    let service = |last: u8| ServiceAddress { address: Ipv4Addr::new(10, 96, 0, last), protocol: Protocol::Tcp, port: 80 };
+    let plain = |endpoints: &[SocketAddrV4]| ServiceBackends { endpoints: endpoints.to_vec(), affinity_seconds: None };
+    let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
+    forwarding.services.insert(service(7), plain(&[endpoint(a)]));
+    forwarding.services.insert(service(8), plain(&[endpoint(a), endpoint(b)]));
+    forwarding.services.insert(service(9), ServiceBackends { endpoints: vec![endpoint(a), endpoint(b)], affinity_seconds: Some(60) });
     forwarding.services.insert(service(10), plain(&[]));
-    forwarding.host_ports.insert(HostPort { address: None, protocol: Protocol::Tcp, port: 39_481 }, at(b));
+    forwarding.host_ports.insert(HostPort { address: None, protocol: Protocol::Tcp, port: 39_481 }, endpoint(b));
     node.runtime.forward(&forwarding).await.unwrap();
     node.runtime.forward(&forwarding).await.unwrap();
 
     let get = "get() { until wget -qO- http://$1/ 2>/dev/null; do :; done; }; ";
-    // To itself; from another Pod; ten times to both; ten times to the one that was met first.
+    // Hairpin, then from another Pod: a single endpoint, load balancing and session affinity.
     let (_, log) = node.shell("a", "itself", &format!("{get} get 10.96.0.7")).await;
     assert_eq!(log, "a\n");
     let script = format!(
@@ -281,63 +280,62 @@ async fn services_and_host_ports() {
     );
     let (_, log) = node.shell("c", "client", &script).await;
     assert_eq!(log, "a\n1\nConnection refused\nConnection refused\nb\n", "from {c}");
-    // From the machine itself, to one of its addresses.
-    // Between two answers nobody listens for a moment.
-    let mut own = loop {
+    // Connect from the host. Retry, because the server briefly stops listening between requests.
+    let mut stream = loop {
         match tokio::net::TcpStream::connect((network.gateway, 39_481)).await {
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => tokio::task::yield_now().await,
             connected => break connected.unwrap(),
         }
     };
-    let mut answer = String::new();
-    own.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
-    own.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.ends_with("b\n"), "{answer}");
+    let mut response = String::new();
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(response.ends_with("b\n"), "{response}");
     // The Pod's server takes one connection at a time.
-    drop(own);
+    drop(stream);
 
-    // One endpoint less, and back to nothing.
-    forwarding.services.insert(service(8), plain(&[at(b)]));
-    forwarding.services.insert(service(9), Delivery { endpoints: vec![at(b)], sticky_seconds: Some(60) });
+    // Remove an endpoint and a Service.
+    forwarding.services.insert(service(8), plain(&[endpoint(b)]));
+    forwarding.services.insert(service(9), ServiceBackends { endpoints: vec![endpoint(b)], affinity_seconds: Some(60) });
     forwarding.services.remove(&service(7));
     node.runtime.forward(&forwarding).await.unwrap();
     let script = format!("{get} get 10.96.0.8; get 10.96.0.9; wget -qO- http://10.96.0.7/ 2>&1 | grep -o 'Connection refused'");
     let (_, log) = node.shell("c", "again", &script).await;
     assert_eq!(log, "b\nb\nConnection refused\n");
-    // Somebody empties the machine's packet filter rules: the next change brings all back.
+    // If the table is deleted externally, the next update reinstalls it.
     let table = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).nft_table();
-    let emptied = Command::new("nft").args(["flush", "table", "ip", &table]).status().unwrap();
-    assert!(emptied.success());
+    let flush_status = Command::new("nft").args(["flush", "table", "ip", &table]).status().unwrap();
+    assert!(flush_status.success());
     assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
-    forwarding.services.insert(service(7), plain(&[at(a)]));
+    forwarding.services.insert(service(7), plain(&[endpoint(a)]));
     node.runtime.forward(&forwarding).await.unwrap();
     let (_, log) = node.shell("c", "healed", &format!("{get} get 10.96.0.7; get 10.96.0.8")).await;
     assert_eq!(log, "a\nb\n");
-    // And so does the next look, where nothing changes.
+    // So does the periodic check.
     assert!(Command::new("nft").args(["delete", "table", "ip", &table]).status().unwrap().success());
     node.runtime.restore_forwarding().await.unwrap();
     assert_eq!(node.shell("c", "restored", &format!("{get} get 10.96.0.7")).await.1, "a\n");
     let bridge = Directories::new(fs::canonicalize(node.root.join("runtime")).unwrap()).bridge();
-    for (name, harm) in [("flushed", "address flush"), ("deleted", "link delete")] {
-        ip(&format!("{harm} dev {bridge}"));
+    for (name, damage) in [("flushed", "address flush"), ("deleted", "link delete")] {
+        ip(&format!("{damage} dev {bridge}"));
         node.runtime.restore_forwarding().await.unwrap();
-        assert_eq!(node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1, "a\n", "{harm}");
+        assert_eq!(node.shell("c", name, &format!("{get} get 10.96.0.7")).await.1, "a\n", "{damage}");
     }
     node.runtime.forward(&Forwarding::default()).await.unwrap();
-    let listed = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
-    let rules = String::from_utf8(listed.stdout).unwrap();
+    let listing = Command::new("nft").args(["list", "table", "ip", &table]).output().unwrap();
+    let rules = String::from_utf8(listing.stdout).unwrap();
     assert!(!rules.contains("10.96.") && !rules.contains("39481"), "{rules}");
     node.finish(&["a", "b", "c"]).await;
     let tables = Command::new("nft").args(["list", "tables"]).output().unwrap();
     assert!(!String::from_utf8_lossy(&tables.stdout).contains(&table));
 }
 
-/// A network beyond the machine, which is 198.51.100.5 there. Its only other address is 198.51.100.6.
-struct Outside(String);
+/// An external network namespace at 198.51.100.6, which sees the host as 198.51.100.5.
+struct ExternalNetwork(String);
 
-impl Outside {
+impl ExternalNetwork {
     fn new() -> Self {
-        let outside = Outside(format!("pwo{}", std::process::id()));
+        let outside = ExternalNetwork(format!("pwo{}", std::process::id()));
         let name = &outside.0;
         ip(&format!("netns add {name}"));
         ip(&format!("link add {name}o type veth peer name {name}i netns {name}"));
@@ -354,8 +352,8 @@ impl Outside {
     }
 }
 
-/// A test that fails leaves nothing either.
-impl Drop for Outside {
+/// Cleans up even if the test fails.
+impl Drop for ExternalNetwork {
     fn drop(&mut self) {
         for arguments in [format!("link del {}o", self.0), format!("netns del {}", self.0)] {
             let _ = Command::new("ip").args(arguments.split(' ')).status();
@@ -363,56 +361,57 @@ impl Drop for Outside {
     }
 }
 
-/// Answers with its own name and its client's address.
-const WHO: &str = "mkdir -p /www/cgi-bin; \
+/// An HTTP server that responds with its name and the client's address.
+const ECHO_CLIENT_SCRIPT: &str = "mkdir -p /www/cgi-bin; \
      printf '#!/bin/sh\\necho; echo \"%s $REMOTE_ADDR\" | tr -d \"]:f[\"\\n' \"$0\" > /www/cgi-bin/who; \
      chmod +x /www/cgi-bin/who; exec httpd -f -p 8080 -h /www";
-/// `get` the answer; `often`: all different ones; `silent`: neither an answer nor a refusal.
-const ASKING: &str = "get() { busybox timeout 30 busybox wget -qO- http://$1/cgi-bin/who; }; \
+/// `get` fetches once, `often` prints the distinct responses of many fetches, and `silent` checks
+/// for a timeout.
+const CLIENT_FUNCTIONS: &str = "get() { busybox timeout 30 busybox wget -qO- http://$1/cgi-bin/who; }; \
      often() { for i in 1 2 3 4 5 6 7 8 9 10 11 12; do get $1; done | sort -u; }; \
      silent() { (busybox timeout 1 busybox wget -qO- http://$1/cgi-bin/who; exit $?) >/dev/null 2>&1; [ $? -gt 1 ] && echo silence; }; ";
 
 #[host_test(Root)]
-async fn some_connections_stay_on_their_machine() {
-    let node = Node::new("here");
+async fn local_traffic_policy_uses_local_endpoints() {
+    let node = TestNode::new("here");
     let range: AddressRange = "10.96.0.0/12".parse().unwrap();
     let gateway = node.runtime.pod_network(range).await.unwrap().unwrap().gateway;
     for name in ["a", "b", "c"] {
         node.sandbox(name, true).await;
     }
     for name in ["a", "b"] {
-        node.runtime.start_container(&node.container(name, "server", &["sh", "-c", WHO, name])).await.unwrap();
+        node.runtime.start_container(&node.container(name, "server", &["sh", "-c", ECHO_CLIENT_SCRIPT, name])).await.unwrap();
     }
     let list = node.runtime.list().await.unwrap();
     let [a, b, c] = ["a", "b", "c"].map(|name| -> SocketAddrV4 {
         let address = list.iter().find(|sandbox| sandbox.id == name).unwrap().ip.clone().unwrap();
         SocketAddrV4::new(address.parse().unwrap(), 8080)
     });
-    let service = Virtual { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
-    // `b` stands for a Pod of another machine.
-    let local = |here: &[SocketAddrV4]| {
-        let mut forwarding = Forwarding { virtual_range: Some(range), ..Forwarding::default() };
-        forwarding.services.insert(service, Delivery { endpoints: vec![a, b], sticky_seconds: None });
+    let service = ServiceAddress { address: Ipv4Addr::new(10, 96, 0, 7), protocol: Protocol::Tcp, port: 80 };
+    // `b` simulates a Pod on another node.
+    let local = |local_endpoints: &[SocketAddrV4]| {
+        let mut forwarding = Forwarding { service_range: Some(range), ..Forwarding::default() };
+        forwarding.services.insert(service, ServiceBackends { endpoints: vec![a, b], affinity_seconds: None });
         forwarding.node_ports.insert((Protocol::Tcp, 30_481), service);
-        forwarding.only_here.insert(service, OnlyHere { endpoints: here.to_vec(), from_pods: true, from_outside: true });
+        forwarding.local_traffic.insert(service, LocalTraffic { endpoints: local_endpoints.to_vec(), from_pods: true, from_outside: true });
         forwarding
     };
     node.runtime.forward(&local(&[a])).await.unwrap();
-    let outside = Outside::new();
+    let outside = ExternalNetwork::new();
 
-    // A Pod that uses the node port of its machine meets everybody.
-    let everybody =
-        format!("for name in a b; do until get {gateway}:30481 | grep -q \"^$name \"; do :; done; done 2>/dev/null; echo everybody");
+    // A Pod that connects to its own node's port reaches all endpoints.
+    let reach_all =
+        format!("for name in a b; do until get {gateway}:30481 | grep -q \"^$name \"; do :; done; done 2>/dev/null; echo all");
     let ready = format!("for server in {a} {b}; do until get $server; do :; done; done >/dev/null 2>&1");
-    let (_, log) = node.shell("c", "client", &format!("{ASKING}{ready}; often 10.96.0.7; {everybody}")).await;
-    assert_eq!(log, format!("a {}\neverybody\n", c.ip()));
-    assert_eq!(outside.shell(&format!("{ASKING}often 198.51.100.5:30481")), "a 198.51.100.6\n");
+    let (_, log) = node.shell("c", "client", &format!("{CLIENT_FUNCTIONS}{ready}; often 10.96.0.7; {reach_all}")).await;
+    assert_eq!(log, format!("a {}\nall\n", c.ip()));
+    assert_eq!(outside.shell(&format!("{CLIENT_FUNCTIONS}often 198.51.100.5:30481")), "a 198.51.100.6\n");
 
-    // The last one here is gone.
+    // Remove the last local endpoint.
     node.runtime.forward(&local(&[])).await.unwrap();
-    let (_, log) = node.shell("c", "again", &format!("{ASKING}silent 10.96.0.7; {everybody}")).await;
-    assert_eq!(log, "silence\neverybody\n");
-    assert_eq!(outside.shell(&format!("{ASKING}silent 198.51.100.5:30481")), "silence\n");
+    let (_, log) = node.shell("c", "again", &format!("{CLIENT_FUNCTIONS}silent 10.96.0.7; {reach_all}")).await;
+    assert_eq!(log, "silence\nall\n");
+    assert_eq!(outside.shell(&format!("{CLIENT_FUNCTIONS}silent 198.51.100.5:30481")), "silence\n");
     drop(outside);
     node.finish(&["a", "b", "c"]).await;
 }

@@ -1,6 +1,4 @@
-//! What a Pod may ask of its surroundings beyond the default, seen from inside.
-//!
-//! In: specifications with one departure each. Out: its effect, and that nothing else came with it. Never: trusts the specification.
+//! Tests non-default sandbox and container options by inspecting them from inside.
 #![allow(clippy::unwrap_used)]
 
 mod support;
@@ -9,11 +7,11 @@ use std::{fs, path::Path, process::Command};
 
 use piecework_harness::{host_test, main};
 use piecework_runtime::{Mount, Propagation, Rlimit, Runtime, SandboxSpec, Seccomp};
-use support::{Node, sandbox};
+use support::{TestNode, sandbox};
 
 #[host_test(Root)]
-async fn sandboxes() {
-    let node = Node::new("surroundings");
+async fn sandbox_options() {
+    let node = TestNode::new("surroundings");
     let namespace = |kind: &str| fs::read_link(format!("/proc/self/ns/{kind}")).unwrap().display().to_string();
     let spec = SandboxSpec {
         domain: Some("web.default.svc.cluster.local".into()),
@@ -32,18 +30,19 @@ async fn sandboxes() {
     assert_ne!(fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start").unwrap().trim(), "80");
     node.sandbox("plain", true).await;
     let script = "cd /proc/sys/net/ipv4; cat ip_unprivileged_port_start ping_group_range | tr '\\t' ' '";
-    assert_eq!(node.shell("plain", "c", script).await.1, "0\n0 2147483647\n", "as containerd has it");
+    assert_eq!(node.shell("plain", "c", script).await.1, "0\n0 2147483647\n", "defaults should match containerd");
     let foreign = SandboxSpec { sysctls: vec![("kernel.core_pattern".into(), "x".into())], ..sandbox("foreign", true) };
-    let refused = node.runtime.create_sandbox(&foreign).await.unwrap_err().to_string();
-    assert!(refused.contains("belongs to the whole machine"), "{refused}");
+    let error = node.runtime.create_sandbox(&foreign).await.unwrap_err().to_string();
+    assert!(error.contains("is not namespaced"), "{error}");
 
     let host = SandboxSpec { host_pid: true, host_ipc: true, ..sandbox("host", false) };
     node.runtime.create_sandbox(&host).await.unwrap();
     let script = "readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc; cat /proc/1/comm; grep -c ' /dev/shm ' /proc/mounts; sleep 100000 & echo begun";
     let (exit, log) = node.shell("host", "c", script).await;
-    let machine = fs::read_to_string("/proc/1/comm").unwrap();
-    assert_eq!(log, format!("{}\n{}\n{machine}1\nbegun\n", namespace("pid"), namespace("ipc")), "{exit:?}");
-    // What it left running in the machine's process namespace has ended with it; the directory goes a little later.
+    let host_init = fs::read_to_string("/proc/1/comm").unwrap();
+    assert_eq!(log, format!("{}\n{}\n{host_init}1\nbegun\n", namespace("pid"), namespace("ipc")), "{exit:?}");
+    // Its background process in the host's PID namespace was killed. The cgroup itself is removed
+    // later.
     let directories = piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
     let cgroup = directories.cgroup_container("host", "host-c-0");
     node.runtime.remove_sandbox("host").await.unwrap();
@@ -53,26 +52,26 @@ async fn sandboxes() {
 }
 
 #[host_test(Root)]
-async fn memory_that_a_pod_shares() {
-    let node = Node::new("shared-memory");
-    for (id, share_memory, found) in [("one", true, "left\n"), ("each", false, "nothing\n")] {
+async fn shares_dev_shm_within_a_pod() {
+    let node = TestNode::new("shared-memory");
+    for (id, share_memory, expected) in [("one", true, "left\n"), ("each", false, "nothing\n")] {
         node.runtime.create_sandbox(&SandboxSpec { share_memory, ..sandbox(id, true) }).await.unwrap();
         let mounted = "grep -c ' /dev/shm tmpfs rw,nosuid,nodev,noexec,.*size=65536k' /proc/mounts";
         let (exit, log) = node.shell(id, "first", &format!("stat -c %a /dev/shm; {mounted}; echo left > /dev/shm/x")).await;
         assert_eq!(log, "1777\n1\n", "{exit:?}");
-        // The first one has ended, as an init container has, or the run before a restart.
-        assert_eq!(node.shell(id, "second", "cat /dev/shm/x 2>/dev/null || echo nothing").await.1, found);
+        // The first container has exited, like an init container or an earlier attempt.
+        assert_eq!(node.shell(id, "second", "cat /dev/shm/x 2>/dev/null || echo nothing").await.1, expected);
     }
     node.finish(&["one", "each"]).await;
 }
 
 #[host_test(Root)]
 async fn privileges() {
-    let node = Node::new("privileges");
+    let node = TestNode::new("privileges");
     node.sandbox("p", false).await;
     let status = "grep -E '^(CapBnd|NoNewPrivs|Seccomp):' /proc/self/status | tr '\\t' ' '";
     let own = fs::read_to_string("/proc/self/status").unwrap();
-    let everything = own.lines().find_map(|line| line.strip_prefix("CapBnd:")).unwrap().trim();
+    let all_capabilities = own.lines().find_map(|line| line.strip_prefix("CapBnd:")).unwrap().trim();
     let mut privileged = node.container(
         "p",
         "privileged",
@@ -81,19 +80,19 @@ async fn privileges() {
     privileged.security.privileged = true;
     let (exit, log) = node.run(&privileged).await;
     let lines: Vec<&str> = log.lines().collect();
-    assert_eq!(lines[..3], [format!("CapBnd: {everything}").as_str(), "NoNewPrivs: 0", "Seccomp: 0"], "{exit:?} {log}");
-    assert!(lines[3].parse::<usize>().unwrap() > 14, "the machine's devices: {log}");
+    assert_eq!(lines[..3], [format!("CapBnd: {all_capabilities}").as_str(), "NoNewPrivs: 0", "Seccomp: 0"], "{exit:?} {log}");
+    assert!(lines[3].parse::<usize>().unwrap() > 14, "host devices should be present: {log}");
     assert!(log.contains("mounted") && log.contains("kmsg") == Path::new("/dev/kmsg").exists(), "{log}");
 
     let mut escalating = node.container("p", "escalating", &["sh", "-c", status]);
     escalating.security.allow_privilege_escalation = true;
     escalating.user = "app".into();
     let (_, log) = node.run(&escalating).await;
-    assert!(log.ends_with("NoNewPrivs: 0\nSeccomp: 2\n"), "the filter holds without no_new_privs: {log}");
-    let mut rights = node.container("p", "rights", &["sh", "-c", "grep -E '^Cap(Eff|Prm|Inh|Amb)' /proc/self/status | cut -f 2"]);
-    rights.security.allow_privilege_escalation = true;
-    rights.user = "app".into();
-    assert_eq!(node.run(&rights).await.1, "0000000000000000\n".repeat(4), "what installing the filter took is gone");
+    assert!(log.ends_with("NoNewPrivs: 0\nSeccomp: 2\n"), "seccomp should apply without no_new_privs: {log}");
+    let mut non_root = node.container("p", "rights", &["sh", "-c", "grep -E '^Cap(Eff|Prm|Inh|Amb)' /proc/self/status | cut -f 2"]);
+    non_root.security.allow_privilege_escalation = true;
+    non_root.user = "app".into();
+    assert_eq!(node.run(&non_root).await.1, "0000000000000000\n".repeat(4), "CAP_SYS_ADMIN should be dropped after seccomp setup");
 
     let mut unmasked = node.container(
         "p",
@@ -110,21 +109,21 @@ async fn privileges() {
     limited.id = "p-limited-1".into();
     limited.rlimits = vec![Rlimit { kind: "NONSENSE".into(), soft: 0, hard: 0 }];
     let status = node.runtime.start_container(&limited).await.unwrap();
-    assert!(support::exited(&status).start_error.as_ref().unwrap().contains("NONSENSE"));
+    assert!(support::expect_exit(&status).start_error.as_ref().unwrap().contains("NONSENSE"));
     node.finish(&["p"]).await;
 }
 
 #[host_test(Root)]
-async fn a_read_only_root_has_writable_volumes_of_the_image() {
-    let node = Node::new("image-volumes");
+async fn image_volumes_are_writable_with_read_only_root() {
+    let node = TestNode::new("image-volumes");
     node.sandbox("p", false).await;
     let script = "touch /home/x /new/dir/y && ls /home /new/dir; touch /z || echo no; touch /proc/sys/kernel/x || echo nor; id -u";
     let mut spec = node.container("p", "c", &["sh", "-c", script]);
     spec.security.read_only_root = true;
     spec.image_volumes = vec!["/home".into(), "/new/dir".into(), "/proc/sys".into()];
     let (exit, log) = node.run(&spec).await;
-    let said: Vec<&str> = log.lines().filter(|line| !line.starts_with("touch:")).collect();
-    assert_eq!(said, ["/home:", "app", "x", "", "/new/dir:", "y", "no", "nor", "0"], "{exit:?} {log}");
+    let lines: Vec<&str> = log.lines().filter(|line| !line.starts_with("touch:")).collect();
+    assert_eq!(lines, ["/home:", "app", "x", "", "/new/dir:", "y", "no", "nor", "0"], "{exit:?} {log}");
     spec.id = "p-c-1".into();
     spec.image_volumes = vec!["/".into()];
     assert!(node.run(&spec).await.0.start_error.unwrap().contains("not a directory below the root"));
@@ -133,7 +132,7 @@ async fn a_read_only_root_has_writable_volumes_of_the_image() {
 
 #[host_test(Root)]
 async fn an_image_volume_is_an_exact_private_copy() {
-    let node = Node::new("volume-copy");
+    let node = TestNode::new("volume-copy");
     let layer = node.root.join("layer");
     fs::create_dir_all(layer.join("v")).unwrap();
     let script = "cp /bin/busybox grep; truncate -s 1G sparse; echo end >> sparse; truncate -s 2G sparse; mkfifo fifo; \
@@ -161,7 +160,7 @@ async fn an_image_volume_is_an_exact_private_copy() {
 
 #[host_test(Root)]
 async fn users_come_from_the_image_even_if_a_volume_hides_them() {
-    let node = Node::new("hidden-users");
+    let node = TestNode::new("hidden-users");
     node.sandbox("p", false).await;
     let etc = node.root.join("etc");
     fs::create_dir(&etc).unwrap();
@@ -181,7 +180,7 @@ async fn users_come_from_the_image_even_if_a_volume_hides_them() {
 
 #[host_test(Root)]
 async fn seccomp_profiles_from_files() {
-    let node = Node::new("profiles");
+    let node = TestNode::new("profiles");
     node.sandbox("p", false).await;
     let profile = node.root.join("profile.json");
     fs::write(
@@ -203,7 +202,7 @@ async fn seccomp_profiles_from_files() {
     spec.id = "p-profile-1".into();
     spec.security.seccomp = Seccomp::Localhost("/nonexistent.json".into());
     let status = node.runtime.start_container(&spec).await.unwrap();
-    assert!(support::exited(&status).start_error.as_ref().unwrap().contains("read seccomp profile /nonexistent.json"));
+    assert!(support::expect_exit(&status).start_error.as_ref().unwrap().contains("read seccomp profile /nonexistent.json"));
     node.finish(&["p"]).await;
 }
 
@@ -213,23 +212,23 @@ fn run(command: &str) {
 
 #[host_test(Root)]
 async fn mounts() {
-    let node = Node::new("mounts");
+    let node = TestNode::new("mounts");
     node.sandbox("p", false).await;
     let volume = node.root.join("volume");
     fs::create_dir_all(volume.join("inner")).unwrap();
-    // A mount below the volume, and one that is shared with whoever wants it.
+    // A shared mount with a submount.
     let path = volume.display();
     run(&format!(
         "mount -t tmpfs t {path} && mount --make-shared {path} && mkdir {path}/inner {path}/later && mount -t tmpfs i {path}/inner"
     ));
-    let at = |target: &str| Mount { source: volume.clone(), target: target.into(), ..Mount::default() };
+    let volume_at = |target: &str| Mount { source: volume.clone(), target: target.into(), ..Mount::default() };
     let mut spec = node.container("p", "m", &["sh", "-c", "touch /ro/inner/x && echo below; touch /rro/inner/y || echo throughout; grep ' /flags ' /proc/mounts | cut -d ' ' -f 4; read l < /slave/pipe; echo slave=$(ls /slave/later) private=$(ls /private/later)"]);
     spec.mounts = vec![
-        Mount { read_only: true, ..at("/ro") },
-        Mount { read_only: true, recursive_read_only: true, ..at("/rro") },
-        Mount { no_suid: true, no_dev: true, no_exec: true, ..at("/flags") },
-        Mount { propagation: Propagation::HostToContainer, ..at("/slave") },
-        at("/private"),
+        Mount { read_only: true, ..volume_at("/ro") },
+        Mount { read_only: true, recursive_read_only: true, ..volume_at("/rro") },
+        Mount { no_suid: true, no_dev: true, no_exec: true, ..volume_at("/flags") },
+        Mount { propagation: Propagation::HostToContainer, ..volume_at("/slave") },
+        volume_at("/private"),
     ];
     run(&format!("mkfifo {path}/pipe"));
     node.runtime.start_container(&spec).await.unwrap();
@@ -245,33 +244,33 @@ async fn mounts() {
     assert!(log.contains("below\n") && log.contains("throughout\n"), "{exit:?} {log}");
     assert!(log.contains("nosuid,nodev,noexec"), "{log}");
     assert!(log.ends_with("slave=z private=\n"), "{log}");
-    let mut both =
+    let mut bidirectional =
         node.container("p", "both", &["sh", "-c", "mkdir -p /shared/made && mount -t tmpfs m /shared/made && touch /shared/made/inside"]);
-    both.security.privileged = true;
-    both.mounts = vec![Mount { propagation: Propagation::Bidirectional, ..at("/shared") }];
-    assert_eq!(node.run(&both).await.0.exit_code, 0);
-    let crossed = volume.join("made/inside").exists();
+    bidirectional.security.privileged = true;
+    bidirectional.mounts = vec![Mount { propagation: Propagation::Bidirectional, ..volume_at("/shared") }];
+    assert_eq!(node.run(&bidirectional).await.0.exit_code, 0);
+    let propagated = volume.join("made/inside").exists();
     run(&format!("mount --make-private {path}/inner"));
-    both.id = "p-both-1".into();
-    both.mounts[0].source = volume.join("inner");
-    let refused = node.runtime.start_container(&both).await.map(|_| ()).map_err(|error| error.to_string());
+    bidirectional.id = "p-both-1".into();
+    bidirectional.mounts[0].source = volume.join("inner");
+    let result = node.runtime.start_container(&bidirectional).await.map(|_| ()).map_err(|error| error.to_string());
     run(&format!("umount -R {path}"));
-    assert!(crossed, "a mount made inside appears on the machine");
-    assert!(refused.as_ref().is_err_and(|why| why.contains(&format!("`mount --make-shared {path}/inner`"))), "{refused:?}");
+    assert!(propagated, "the container's mount should propagate to the host");
+    assert!(result.as_ref().is_err_and(|reason| reason.contains(&format!("`mount --make-shared {path}/inner`"))), "{result:?}");
     let mut inside_proc = node.container("p", "proc", &["true"]);
     std::os::unix::fs::symlink("/proc/1", volume.join("process")).unwrap();
     let rows = [
-        (vec![at("/proc/sys")], None, "inside /proc"),
+        (vec![volume_at("/proc/sys")], None, "inside /proc"),
         (vec![], Some("/proc/1/comm".to_owned()), "inside /proc"),
-        (vec![at("/data"), at("/data/process/comm")], None, "leads into /proc"),
-        (vec![at("/data")], Some("/data/process/comm".to_owned()), "leads into /proc"),
+        (vec![volume_at("/data"), volume_at("/data/process/comm")], None, "resolves into /proc"),
+        (vec![volume_at("/data")], Some("/data/process/comm".to_owned()), "resolves into /proc"),
     ];
-    for (number, (mounts, message, why)) in rows.into_iter().enumerate() {
+    for (number, (mounts, message, reason)) in rows.into_iter().enumerate() {
         inside_proc.id = format!("p-proc-{number}");
         (inside_proc.mounts, inside_proc.termination_message_path) = (mounts, message);
         let status = node.runtime.start_container(&inside_proc).await.unwrap();
-        let refused = support::exited(&status).start_error.clone().unwrap();
-        assert!(refused.contains(why), "{refused}");
+        let result = support::expect_exit(&status).start_error.clone().unwrap();
+        assert!(result.contains(reason), "{result}");
     }
     node.finish(&["p"]).await;
 }

@@ -5,10 +5,10 @@
 
 use crate::{
     claims::{self, Claims},
-    filter::{self, Room},
-    pod_affinity::{self, Namespaces, Neighbours},
+    filter::{self, NodeInfo},
+    pod_affinity::{self, Namespaces, AffinityState},
     preemption::{contains, priority, rank},
-    spread::{self, Spread},
+    spread::{self, SpreadState},
 };
 use k8s_openapi::api::core::v1::Pod;
 use std::{collections::BTreeMap, sync::Arc};
@@ -17,8 +17,8 @@ use std::{collections::BTreeMap, sync::Arc};
 /// `node`, sparing the most important ones. `None` if no such set exists.
 pub fn find<'a>(
     pod: &'a Pod,
-    node: &Room<'a>,
-    nodes: &BTreeMap<&'a str, Room<'a>>,
+    node: &NodeInfo<'a>,
+    nodes: &BTreeMap<&'a str, NodeInfo<'a>>,
     namespaces: &Namespaces,
     claims: &Claims,
 ) -> Option<Vec<&'a Arc<Pod>>> {
@@ -33,11 +33,11 @@ pub fn find<'a>(
     let mut fits_without = |evicted: &[&'a Arc<Pod>]| {
         let mut reduced = node.clone();
         reduced.placed.retain(|other| !contains(evicted, other));
-        reduced.repelling.retain(|other| !contains(evicted, other));
+        reduced.anti_affinity_pods.retain(|other| !contains(evicted, other));
         trial.insert(name, reduced);
-        !claims.is_taken(pod, &trial)
-            && Spread::of(pod, &trial).refusal(node).is_none()
-            && Neighbours::of(pod, &trial, namespaces).refusal(node).is_none()
+        !claims.has_exclusive_conflict(pod, &trial)
+            && SpreadState::new(pod, &trial).rejection_reason(node).is_none()
+            && AffinityState::new(pod, &trial, namespaces).rejection_reason(node).is_none()
     };
     if !fits_without(&candidates) {
         return None;
@@ -53,7 +53,7 @@ pub fn find<'a>(
 
 #[cfg(test)]
 mod tests {
-    use crate::tests::{node, pod, schedule, told};
+    use crate::tests::{node, pod, schedule, describe};
     use serde_json::{Value, json};
 
     /// Schedules a Pod of priority 5 beside Pods of the given priorities, which all match `app: a`.
@@ -66,16 +66,16 @@ mod tests {
             placed.push(create(&format!("p{priority}"), spec));
         }
         incoming["priority"] = json!(5);
-        told(&schedule(&[node("n", "9", "9", 9, Value::Null)], &placed, &[create("new", incoming)], &[])).remove(0)
+        describe(&schedule(&[node("n", "9", "9", 9, Value::Null)], &placed, &[create("new", incoming)], &[])).remove(0)
     }
 
     #[test]
     fn anti_affinity_preempts_in_both_directions() {
         let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "a"}}});
-        let alone = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
-        assert_eq!(decide(alone.clone(), &json!({}), &[1, 2]), "new on n without p2,p1");
-        assert_eq!(decide(json!({}), &alone, &[1]), "new on n without p1");
-        assert!(decide(alone, &json!({}), &[1, 5]).starts_with("0/1 nodes"));
+        let anti_affinity = json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+        assert_eq!(decide(anti_affinity.clone(), &json!({}), &[1, 2]), "new on n without p2,p1");
+        assert_eq!(decide(json!({}), &anti_affinity, &[1]), "new on n without p1");
+        assert!(decide(anti_affinity, &json!({}), &[1, 5]).starts_with("0/1 nodes"));
     }
 
     #[test]

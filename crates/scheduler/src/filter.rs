@@ -1,6 +1,4 @@
-//! Why a node cannot take a Pod.
-//!
-//! In: a Pod, its demand, a node with the room that is left. Out: reasons in upstream's words; none means it fits. Never: a preference.
+//! Node filters: the hard constraints on placing a Pod, with kube-scheduler's failure reasons.
 
 use crate::{
     pod_affinity, preemption,
@@ -11,186 +9,191 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use piecework_api::{affinity, host_port::HostPort, quantity::Quantity};
 use std::sync::Arc;
 
-/// A node and what is taken of it.
+/// A node with its Pods and resource usage.
 #[derive(Clone)]
-pub struct Room<'a> {
+pub struct NodeInfo<'a> {
     pub node: &'a Node,
     pub taints: Vec<Taint>,
     pub allocatable: Amounts,
-    /// Also what others were promised.
+    /// Requested resources, including those of nominated Pods.
     pub used: Amounts,
-    /// cpu and memory in use by the measure of `Demand::assumed`.
+    /// CPU and memory usage according to `Demand::assumed`.
     pub assumed: Amounts,
     pub pods: i64,
-    /// Who is there, or will be.
+    /// Pods that are bound to the node or about to be.
     pub placed: Vec<&'a Arc<Pod>>,
-    /// The lowest priority of them.
-    pub lowest: i32,
-    /// Who will be there when others have left. Nobody can count on being near them.
-    promised: Vec<&'a Arc<Pod>>,
-    /// Those of both that keep others away.
-    pub repelling: Vec<&'a Pod>,
+    /// The lowest priority in `placed`.
+    pub lowest_priority: i32,
+    /// Pods waiting for preemption victims to terminate. They do not satisfy other Pods' affinity.
+    nominated: Vec<&'a Arc<Pod>>,
+    /// The placed and nominated Pods that have anti-affinity terms.
+    pub anti_affinity_pods: Vec<&'a Pod>,
     ports: Vec<HostPort>,
 }
 
+/// Returns a node's name.
 pub fn name(node: &Node) -> &str {
     node.metadata.name.as_deref().unwrap_or_default()
 }
 
-impl<'a> Room<'a> {
-    pub fn of(node: &'a Node) -> Self {
-        let allocatable = requests::amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
-        Room {
+impl<'a> NodeInfo<'a> {
+    /// Creates the state of a node without Pods.
+    pub fn new(node: &'a Node) -> Self {
+        let allocatable = requests::parse_amounts(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
+        NodeInfo {
             node,
-            taints: taint::of(node),
+            taints: taint::effective_taints(node),
             allocatable,
             used: Amounts::new(),
             assumed: Amounts::new(),
             pods: 0,
             placed: Vec::new(),
-            lowest: i32::MAX,
-            promised: Vec::new(),
-            repelling: Vec::new(),
+            lowest_priority: i32::MAX,
+            nominated: Vec::new(),
+            anti_affinity_pods: Vec::new(),
             ports: Vec::new(),
         }
     }
 
-    /// The Pod, which asks for `demand`, is here from now on.
+    /// Adds a Pod and reserves its resources.
     pub fn place(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
-        self.take(demand);
-        self.lowest = self.lowest.min(preemption::priority(pod));
+        self.reserve(demand);
+        self.lowest_priority = self.lowest_priority.min(preemption::priority(pod));
         self.placed.push(pod);
-        if pod_affinity::repels(pod) {
-            self.repelling.push(pod);
+        if pod_affinity::has_required_anti_affinity(pod) {
+            self.anti_affinity_pods.push(pod);
         }
     }
 
-    /// The same for one that waits for somebody to leave.
-    pub fn promise(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
-        self.take(demand);
-        self.promised.push(pod);
-        if pod_affinity::repels(pod) {
-            self.repelling.push(pod);
+    /// Like `place`, for a Pod that is waiting for preemption.
+    pub fn nominate(&mut self, pod: &'a Arc<Pod>, demand: &Demand) {
+        self.reserve(demand);
+        self.nominated.push(pod);
+        if pod_affinity::has_required_anti_affinity(pod) {
+            self.anti_affinity_pods.push(pod);
         }
     }
 
-    /// Who is there, or was promised to be.
-    pub fn expected(&self) -> impl Iterator<Item = &'a Arc<Pod>> {
-        self.placed.iter().chain(&self.promised).copied()
+    /// Returns the placed and nominated Pods.
+    pub fn placed_and_nominated(&self) -> impl Iterator<Item = &'a Arc<Pod>> {
+        self.placed.iter().chain(&self.nominated).copied()
     }
 
-    /// Less room for all others, whether the Pod is here or waits for somebody to leave.
-    pub fn take(&mut self, demand: &Demand) {
+    /// Reserves a Pod's resources and host ports.
+    pub fn reserve(&mut self, demand: &Demand) {
         requests::add(&mut self.used, &demand.requests);
         for resource in ["cpu", "memory"] {
-            requests::add_one(&mut self.assumed, resource, demand.assumed(resource));
+            requests::add_one(&mut self.assumed, resource, demand.scoring_request(resource));
         }
         self.ports.extend(demand.ports.iter().cloned());
         self.pods += 1;
     }
 
-    /// The opposite.
-    pub fn give_back(&mut self, demand: &Demand) {
-        let less = |amount: Quantity| Quantity { nano: -amount.nano };
+    /// Undoes `reserve`.
+    pub fn release(&mut self, demand: &Demand) {
+        let negate = |amount: Quantity| Quantity { nano: -amount.nano };
         for (resource, amount) in &demand.requests {
-            requests::add_one(&mut self.used, resource, less(*amount));
+            requests::add_one(&mut self.used, resource, negate(*amount));
         }
         for resource in ["cpu", "memory"] {
-            requests::add_one(&mut self.assumed, resource, less(demand.assumed(resource)));
+            requests::add_one(&mut self.assumed, resource, negate(demand.scoring_request(resource)));
         }
         for port in &demand.ports {
-            if let Some(place) = self.ports.iter().position(|taken| taken == port) {
-                self.ports.swap_remove(place);
+            if let Some(index) = self.ports.iter().position(|used| used == port) {
+                self.ports.swap_remove(index);
             }
         }
         self.pods -= 1;
     }
 
+    /// Returns the value of a node label.
     pub fn label(&self, key: &str) -> Option<&'a str> {
         self.node.metadata.labels.as_ref()?.get(key).map(String::as_str)
     }
 
-    fn lacks(&self, resource: &str, asked: Quantity) -> bool {
+    fn lacks(&self, resource: &str, requested: Quantity) -> bool {
         let used = self.used.get(resource).copied().unwrap_or_default();
-        asked > Quantity::default() && used.plus(asked) > self.allocatable.get(resource).copied().unwrap_or_default()
+        requested > Quantity::default() && used.plus(requested) > self.allocatable.get(resource).copied().unwrap_or_default()
     }
 
-    fn lacks_port(&self, demand: &Demand) -> bool {
-        demand.ports.iter().any(|port| self.ports.iter().any(|taken| taken.collides_with(port)))
+    fn has_port_conflict(&self, demand: &Demand) -> bool {
+        demand.ports.iter().any(|port| self.ports.iter().any(|used| used.collides_with(port)))
     }
 
-    fn lacks_pod(&self) -> bool {
+    fn is_at_pod_limit(&self) -> bool {
         Quantity::from_value(self.pods + 1) > self.allocatable.get("pods").copied().unwrap_or_default()
     }
 }
 
-/// Why a node cannot take a Pod.
+/// The reasons why a Pod does not fit a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct Rejection {
     pub reasons: Vec<String>,
-    /// Whether it can help that other Pods leave.
-    pub curable: bool,
+    /// Whether preemption could help.
+    pub resolvable: bool,
 }
 
-/// The first filter that refuses says why; the resource filter names every resource that is short.
-pub fn refusal(pod: &Pod, demand: &Demand, room: &Room<'_>) -> Option<Refusal> {
-    if let Some(reason) = bar(pod, room) {
-        return Some(Refusal { reasons: vec![reason], curable: false });
+/// Returns the first failing filter's reasons, or `None` if the Pod fits. The resource filter lists
+/// every shortage.
+pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>) -> Option<Rejection> {
+    if let Some(reason) = check_node_constraints(pod, node_info) {
+        return Some(Rejection { reasons: vec![reason], resolvable: false });
     }
-    let reasons = shortages(demand, room);
+    let reasons = check_resources(demand, node_info);
     if reasons.is_empty() {
         return None;
     }
-    let too_large = |(resource, asked): (&String, &Quantity)| {
-        *asked > Quantity::default() && *asked > room.allocatable.get(resource).copied().unwrap_or_default()
+    let too_large = |(resource, requested): (&String, &Quantity)| {
+        *requested > Quantity::default() && *requested > node_info.allocatable.get(resource).copied().unwrap_or_default()
     };
-    let curable = room.lacks_port(demand) || !demand.requests.iter().any(too_large);
-    Some(Refusal { reasons, curable })
+    let resolvable = node_info.has_port_conflict(demand) || !demand.requests.iter().any(too_large);
+    Some(Rejection { reasons, resolvable })
 }
 
-/// Why the node is not for this Pod, whatever else is there.
-pub fn bar(pod: &Pod, room: &Room<'_>) -> Option<String> {
+/// Returns the first violated constraint that is independent of other Pods: cordon, node name,
+/// taints or node affinity.
+pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo<'_>) -> Option<String> {
     let Some(spec) = pod.spec.as_ref() else { return Some("pod without a spec".into()) };
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();
-    let cordoned = room.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    if cordoned && !taint::tolerated(&taint::cordon(), tolerations) {
+    let cordoned = node_info.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
+    if cordoned && !taint::is_tolerated(&taint::cordon(), tolerations) {
         return Some("node(s) were unschedulable".into());
     }
-    if spec.node_name.as_deref().is_some_and(|wanted| !wanted.is_empty() && wanted != name(room.node)) {
+    if spec.node_name.as_deref().is_some_and(|requested| !requested.is_empty() && requested != name(node_info.node)) {
         return Some("node(s) didn't match the requested node name".into());
     }
     let hard = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
-    // Which one is not said: taints may be nobody else's business.
-    if room.taints.iter().filter(hard).any(|taint| !taint::tolerated(taint, tolerations)) {
+    // Do not name the taint, which may be confidential.
+    if node_info.taints.iter().filter(hard).any(|taint| !taint::is_tolerated(taint, tolerations)) {
         return Some("node(s) had untolerated taint(s)".into());
     }
-    if !affinity::matches(spec, room.node) {
+    if !affinity::matches(spec, node_info.node) {
         return Some("node(s) didn't match Pod's node affinity/selector".into());
     }
     None
 }
 
-/// What there is too little of: it may become free.
-pub fn shortages(demand: &Demand, room: &Room<'_>) -> Vec<String> {
-    if room.lacks_port(demand) {
+/// Returns the port conflicts or resource shortages, which may clear as Pods finish.
+pub fn check_resources(demand: &Demand, node_info: &NodeInfo<'_>) -> Vec<String> {
+    if node_info.has_port_conflict(demand) {
         return vec!["node(s) didn't have free ports for the requested pod ports".to_owned()];
     }
-    let mut short = Vec::new();
-    if room.lacks_pod() {
-        short.push("Too many pods".to_owned());
+    let mut reasons = Vec::new();
+    if node_info.is_at_pod_limit() {
+        reasons.push("Too many pods".to_owned());
     }
-    short.extend(
+    reasons.extend(
         demand
             .requests
             .iter()
-            .filter(|(resource, asked)| room.lacks(resource, **asked))
+            .filter(|(resource, requested)| node_info.lacks(resource, **requested))
             .map(|(resource, _)| format!("Insufficient {resource}")),
     );
-    short
+    reasons
 }
 
-/// A hard constraint that this scheduler does not know, by its field.
-pub fn not_built(pod: &Pod) -> Option<&'static str> {
+/// Returns the field of a hard constraint that this scheduler does not implement.
+pub fn unsupported_field(pod: &Pod) -> Option<&'static str> {
     let spec = pod.spec.as_ref()?;
     spec.resource_claims.iter().flatten().next().is_some().then_some("spec.resourceClaims")
 }

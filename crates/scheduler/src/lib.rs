@@ -48,87 +48,94 @@ pub mod score;
 pub mod spread;
 pub mod taint;
 
-use claims::{Choice, Claims, Readiness};
-use filter::{Refusal, Room};
+use claims::{VolumeChoice, Claims, Readiness};
+use filter::{Rejection, NodeInfo};
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
     policy::v1::PodDisruptionBudget,
 };
-use piecework_api::pod::{has_ended, node};
-use pod_affinity::{Namespaces, Neighbours};
-use pods::Placed;
+use piecework_api::pod::{has_terminated, node};
+use pod_affinity::{Namespaces, AffinityState};
+use pods::PlacedPod;
 use requests::Demand;
-use spread::Spread;
+use spread::SpreadState;
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
+/// The outcome of scheduling one Pod.
 #[derive(Debug, Clone)]
 pub enum Decision {
+    /// Bind the Pod to `node`.
     Bind {
         pod: Arc<Pod>,
         node: String,
     },
-    /// `node` is the one, but the claims have no volumes yet. They are to get these, or new ones for this node; then the Pod is bound.
+    /// The Pod fits on `node`, but has unbound claims. Each claim gets the chosen volume, or a new
+    /// one provisioned for this node, before the Pod is bound.
     Select {
         pod: Arc<Pod>,
         node: String,
-        claims: Vec<Choice>,
+        claims: Vec<VolumeChoice>,
     },
-    /// There will be room on `node` when the victims, all of lower priority, have left. Until then the Pod waits as if it were
-    /// unschedulable. Who leaves for a Pod before this one is not named again.
+    /// The Pod fits on `node` once the lower-priority `victims` have terminated, and is
+    /// unschedulable until then. Victims already chosen for an earlier Pod are not listed again.
     Preempt {
         pod: Arc<Pod>,
         node: String,
         victims: Vec<Arc<Pod>>,
         message: String,
     },
-    /// `message` is what the condition and the event say.
+    /// No node fits. `message` goes into the Pod's condition and Event.
     Unschedulable {
         pod: Arc<Pod>,
         message: String,
-        /// Whether room that it was promised on some node is still to come.
-        keeps_promise: bool,
+        /// Whether the Pod keeps its nominated node, if it has one.
+        keeps_nomination: bool,
     },
 }
 
 impl Decision {
-    /// Whom it is about.
+    /// Returns the Pod that the decision applies to.
     pub fn pod(&self) -> &Arc<Pod> {
         let (Self::Bind { pod, .. } | Self::Select { pod, .. } | Self::Preempt { pod, .. } | Self::Unschedulable { pod, .. }) = self;
         pod
     }
 }
 
-/// Decides all `pending` Pods (no nodeName, not ended), each seeing the room and the volumes that the ones before it took. Pods with
-/// scheduling gates, of another scheduler, or being deleted get no decision, nor do those whose volume is being bound.
+/// Schedules the `pending` Pods in queue order, accounting for the resources and volumes assigned
+/// to earlier ones.
+///
+/// Returns no decision for Pods that are gated, terminating, assigned to another scheduler, or
+/// waiting for a volume to be bound.
 pub fn schedule(
     nodes: &[Arc<Node>],
-    placed: &[Arc<Placed>],
+    placed: &[Arc<PlacedPod>],
     pending: &[Arc<Pod>],
     namespaces: &Namespaces,
     claims: &Claims,
     budgets: &[Arc<PodDisruptionBudget>],
 ) -> Vec<Decision> {
-    let mut rooms: BTreeMap<&str, Room<'_>> = nodes.iter().map(|node| (filter::name(node), Room::of(node))).collect();
+    let mut node_infos: BTreeMap<&str, NodeInfo<'_>> = nodes.iter().map(|node| (filter::name(node), NodeInfo::new(node))).collect();
     for placed in placed {
-        if let Some(room) = rooms.get_mut(placed.node.as_str()) {
-            room.place(&placed.pod, &placed.demand);
+        if let Some(node_info) = node_infos.get_mut(placed.node.as_str()) {
+            node_info.place(&placed.pod, &placed.demand);
         }
     }
-    let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| waits(pod)).collect();
-    queue.sort_by_cached_key(|pod| queue::Position::of(pod));
+    let mut queue: Vec<&Arc<Pod>> = pending.iter().filter(|pod| needs_scheduling(pod)).collect();
+    queue.sort_by_cached_key(|pod| queue::Position::from_pod(pod));
     let (mut volumes, mut chosen) = (BTreeSet::new(), BTreeSet::new());
-    let mut search = preemption::Search::new(budgets, namespaces);
+    let mut search = preemption::VictimSearch::new(budgets, namespaces);
     let decisions = queue.into_iter().filter_map(|pod| {
         let namespace = pod.metadata.namespace.as_deref();
-        // A Pod before this one chooses for a claim of both; the claim's change brings this one back.
+        // An earlier Pod is selecting a volume for a shared claim. The claim update requeues this
+        // Pod.
         if claims::names(pod).any(|name| chosen.contains(&(namespace, name))) {
             return None;
         }
-        let decision = decide(pod, &mut rooms, namespaces, claims, &mut volumes, &mut search);
+        let decision = decide(pod, &mut node_infos, namespaces, claims, &mut volumes, &mut search);
         if let Some(Decision::Select { claims, .. }) = &decision {
             chosen.extend(claims.iter().filter_map(|(claim, _)| Some((namespace, claim.metadata.name.clone()?))));
         }
@@ -137,129 +144,131 @@ pub fn schedule(
     decisions.collect()
 }
 
-/// The name of the scheduler that Pods ask for by default.
+/// The default value of a Pod's `spec.schedulerName`.
 pub const SCHEDULER_NAME: &str = "default-scheduler";
 
-/// Whether the Pod is waiting for this scheduler.
-pub fn waits(pod: &Pod) -> bool {
+/// Returns whether the Pod is waiting for this scheduler to assign it a node.
+pub fn needs_scheduling(pod: &Pod) -> bool {
     let Some(spec) = pod.spec.as_ref() else { return false };
     node(pod).is_none()
-        && !has_ended(pod)
+        && !has_terminated(pod)
         && pod.metadata.deletion_timestamp.is_none()
         && spec.scheduling_gates.iter().flatten().next().is_none()
         && spec.scheduler_name.as_deref().is_none_or(|name| name == SCHEDULER_NAME)
 }
 
-/// What keeps a Pod from a node and can pass when others leave.
-const PASSING: [&str; 4] = [claims::TAKEN, spread::UNEVEN, pod_affinity::AWAY, pod_affinity::REPELLED];
+/// Rejection reasons that preemption can resolve.
+const RESOLVABLE_REASONS: [&str; 4] = [claims::READ_WRITE_ONCE_POD_CONFLICT, spread::MAX_SKEW_EXCEEDED, pod_affinity::ANTI_AFFINITY_CONFLICT, pod_affinity::EXISTING_ANTI_AFFINITY_CONFLICT];
 
-/// `volumes`: those that Pods before this one get.
+/// Schedules one Pod. `volumes` holds the volumes assigned to earlier Pods in this round.
 fn decide<'a>(
     pod: &'a Arc<Pod>,
-    rooms: &mut BTreeMap<&'a str, Room<'a>>,
+    node_infos: &mut BTreeMap<&'a str, NodeInfo<'a>>,
     namespaces: &Namespaces,
     claims: &Claims,
     volumes: &mut BTreeSet<String>,
-    search: &mut preemption::Search<'a>,
+    search: &mut preemption::VictimSearch<'a>,
 ) -> Option<Decision> {
-    let unschedulable = |message, keeps_promise| Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_promise });
-    if rooms.is_empty() {
+    let unschedulable = |message, keeps_nomination| Some(Decision::Unschedulable { pod: pod.clone(), message, keeps_nomination });
+    if node_infos.is_empty() {
         return unschedulable("no nodes available to schedule pods".into(), false);
     }
-    if let Some(field) = filter::not_built(pod) {
-        return unschedulable(format!("0/{} nodes are available: {field} is not supported by this scheduler.", rooms.len()), false);
+    if let Some(field) = filter::unsupported_field(pod) {
+        return unschedulable(format!("0/{} nodes are available: {field} is not supported by this scheduler.", node_infos.len()), false);
     }
-    let demand = Demand::of(pod);
+    let demand = Demand::from_pod(pod);
     match claims.readiness(pod) {
         Readiness::Ready => {}
         Readiness::Waiting => {
-            let room = claims.selected(pod).and_then(|node| rooms.get_mut(node))?;
-            // Otherwise it waits in vain, and is told why.
-            if filter::refusal(pod, &demand, room).is_none() && claims.find(pod, room.node, volumes).is_ok() {
-                // The Pods behind this one in the queue must not take its room meanwhile.
-                room.place(pod, &demand);
+            let node_info = claims.selected_node(pod).and_then(|node| node_infos.get_mut(node))?;
+            // If the selected node no longer fits, fall through to report the reason.
+            if filter::check_node(pod, &demand, node_info).is_none() && claims.find_volumes(pod, node_info.node, volumes).is_ok() {
+                // Reserve the capacity so that later Pods in the queue cannot take it.
+                node_info.place(pod, &demand);
                 return None;
             }
         }
-        Readiness::Refused(why) => {
-            let message = format!("0/{} nodes are available: {why}.", rooms.len());
-            return match search.choose(pod, &demand, rooms, &BTreeSet::new(), |_| Ok(Vec::new())) {
+        Readiness::Unschedulable(reason) => {
+            let message = format!("0/{} nodes are available: {reason}.", node_infos.len());
+            return match search.choose(pod, &demand, node_infos, &BTreeSet::new(), |_| Ok(Vec::new())) {
                 Ok(_) => unschedulable(message, false),
-                Err(none) => unschedulable(format!("{message} preemption: {}", none.why), none.keeps_promise),
+                Err(failure) => unschedulable(format!("{message} preemption: {}", failure.reason), failure.keeps_nomination),
             };
         }
     }
-    // Each looks at every Pod that is there. Where there is no room nobody asks them, so a crowd that waits for room costs little.
-    let neighbours = LazyCell::new(|| Neighbours::of(pod, rooms, namespaces));
-    let spread = LazyCell::new(|| Spread::of(pod, rooms));
-    let taken = claims.is_taken(pod, rooms).then_some(claims::TAKEN);
-    let placement = |room: &Room<'_>| {
-        let storage = || claims.find(pod, room.node, volumes).err();
-        taken.or_else(storage).or_else(|| spread.refusal(room)).or_else(|| neighbours.refusal(room))
+    // Both scan every placed Pod. Computing them lazily keeps a large backlog cheap when all nodes
+    // are full.
+    let neighbours = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
+    let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
+    let claim_in_use = claims.has_exclusive_conflict(pod, node_infos).then_some(claims::READ_WRITE_ONCE_POD_CONFLICT);
+    let check_placement = |node_info: &NodeInfo<'_>| {
+        let storage = || claims.find_volumes(pod, node_info.node, volumes).err();
+        claim_in_use.or_else(storage).or_else(|| spread.rejection_reason(node_info)).or_else(|| neighbours.rejection_reason(node_info))
     };
-    let (mut refusals, mut curable) = (Reasons::default(), BTreeSet::new());
+    let (mut rejections, mut resolvable) = (ReasonCounts::default(), BTreeSet::new());
     let mut best: Option<(score::Score, &str)> = None;
-    for (name, room) in rooms.iter() {
-        let refusal = filter::refusal(pod, &demand, room)
-            .or_else(|| placement(room).map(|reason| Refusal { reasons: vec![reason.to_owned()], curable: PASSING.contains(&reason) }));
-        let Some(refusal) = refusal else {
-            let candidate = (score::score(pod, &demand, room, &neighbours, &spread), *name);
-            // Names ascend, so the first of equal scores stays.
+    for (name, node_info) in node_infos.iter() {
+        let rejection = filter::check_node(pod, &demand, node_info)
+            .or_else(|| check_placement(node_info).map(|reason| Rejection { reasons: vec![reason.to_owned()], resolvable: RESOLVABLE_REASONS.contains(&reason) }));
+        let Some(rejection) = rejection else {
+            let candidate = (score::score(pod, &demand, node_info, &neighbours, &spread), *name);
+            // Nodes are visited in name order, so ties go to the first name.
             if best.as_ref().is_none_or(|best| candidate.0 > best.0) {
                 best = Some(candidate);
             }
             continue;
         };
-        if refusal.curable {
-            curable.insert(*name);
+        if rejection.resolvable {
+            resolvable.insert(*name);
         }
-        refusal.reasons.into_iter().for_each(|reason| refusals.add(reason));
+        rejection.reasons.into_iter().for_each(|reason| rejections.add(reason));
     }
     if let Some(name) = best.map(|(_, name)| name) {
         let mut choices = Vec::new();
-        if let Some(room) = rooms.get_mut(name) {
-            room.place(pod, &demand);
-            // As a moment ago, when the node was looked at.
-            choices = claims.find(pod, room.node, volumes).unwrap_or_default();
+        if let Some(node_info) = node_infos.get_mut(name) {
+            node_info.place(pod, &demand);
+            // The same lookup succeeded during filtering.
+            choices = claims.find_volumes(pod, node_info.node, volumes).unwrap_or_default();
         }
         volumes.extend(choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()));
         let (pod, node) = (pod.clone(), name.to_owned());
         return Some(if choices.is_empty() { Decision::Bind { pod, node } } else { Decision::Select { pod, node, claims: choices } });
     }
-    let message = refusals.told(rooms.len());
-    let find_blockers = |room: &Room<'a>| match placement(room) {
+    let message = rejections.into_message(node_infos.len());
+    let find_blockers = |node_info: &NodeInfo<'a>| match check_placement(node_info) {
         None => Ok(Vec::new()),
-        Some(reason) if PASSING.contains(&reason) && claims.find(pod, room.node, volumes).is_ok() => {
-            blockers::find(pod, room, rooms, namespaces, claims).ok_or(reason)
+        Some(reason) if RESOLVABLE_REASONS.contains(&reason) && claims.find_volumes(pod, node_info.node, volumes).is_ok() => {
+            blockers::find(pod, node_info, node_infos, namespaces, claims).ok_or(reason)
         }
         Some(reason) => Err(reason),
     };
-    let victims = search.choose(pod, &demand, rooms, &curable, find_blockers);
-    // The Pods behind this one in the queue must not take the room that becomes free for it.
-    let promised = match &victims {
+    let victims = search.choose(pod, &demand, node_infos, &resolvable, find_blockers);
+    // Reserve the capacity being freed so that later Pods in the queue cannot take it.
+    let nominated_node = match &victims {
         Ok(victims) => Some(victims.node),
-        Err(none) => preemption::nominated(pod).filter(|_| none.keeps_promise),
+        Err(failure) => preemption::nominated_node(pod).filter(|_| failure.keeps_nomination),
     };
-    if let Some(room) = promised.and_then(|node| rooms.get_mut(node)) {
-        room.promise(pod, &demand);
+    if let Some(node_info) = nominated_node.and_then(|node| node_infos.get_mut(node)) {
+        node_info.nominate(pod, &demand);
     }
     match victims {
         Ok(victims) => Some(Decision::Preempt { pod: pod.clone(), node: victims.node.to_owned(), victims: victims.pods, message }),
-        Err(none) => unschedulable(format!("{message} preemption: {}", none.why), none.keeps_promise),
+        Err(failure) => unschedulable(format!("{message} preemption: {}", failure.reason), failure.keeps_nomination),
     }
 }
 
-/// Why nodes are not the one, with the number of nodes for each reason.
+/// The number of rejected nodes per reason.
 #[derive(Default)]
-pub(crate) struct Reasons(BTreeMap<String, usize>);
+pub(crate) struct ReasonCounts(BTreeMap<String, usize>);
 
-impl Reasons {
+impl ReasonCounts {
     pub(crate) fn add(&mut self, reason: String) {
         *self.0.entry(reason).or_default() += 1;
     }
 
-    /// Sorted as texts, numbers first, as upstream does it.
-    pub(crate) fn told(self, nodes: usize) -> String {
+    /// Formats the unschedulable message. Like upstream, sorts the entries as strings, including
+    /// the leading count.
+    pub(crate) fn into_message(self, nodes: usize) -> String {
         let mut reasons: Vec<String> = self.0.into_iter().map(|(reason, count)| format!("{count} {reason}")).collect();
         reasons.sort();
         format!("0/{nodes} nodes are available: {}.", reasons.join(", "))

@@ -1,9 +1,8 @@
-//! Affinity and anti-affinity between Pods.
+//! Inter-Pod affinity and anti-affinity.
 //!
-//! In: a Pod, all rooms with the Pods in them, the labels of namespaces. Out: which nodes it may not have, and which it likes. Never: a
-//! rule about one node alone (that is `filter`).
+//! Rules that depend on a single node are in [`crate::filter`].
 
-use crate::{filter::Room, preemption::priority};
+use crate::{filter::NodeInfo, preemption::priority};
 use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAffinityTerm};
 use piecework_api::label_selector;
 use std::{
@@ -11,37 +10,38 @@ use std::{
     sync::Arc,
 };
 
-/// The Pod keeps away from others that are there.
-pub const AWAY: &str = "node(s) didn't match pod anti-affinity rules";
-/// Others that are there keep it away.
-pub const REPELLED: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
+/// Rejection reason: the Pod's anti-affinity selects an existing Pod.
+pub const ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't match pod anti-affinity rules";
+/// Rejection reason: an existing Pod's anti-affinity selects the Pod.
+pub const EXISTING_ANTI_AFFINITY_CONFLICT: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
 
-/// All namespaces, in the order of their names.
+/// All namespaces, sorted by name.
 pub type Namespaces = [Arc<Namespace>];
 
-fn labels_of<'a>(namespaces: &'a Namespaces, name: &str) -> Option<&'a BTreeMap<String, String>> {
-    let place = namespaces.binary_search_by_key(&Some(name), |namespace| namespace.metadata.name.as_deref()).ok()?;
-    namespaces[place].metadata.labels.as_ref()
+fn namespace_labels<'a>(namespaces: &'a Namespaces, name: &str) -> Option<&'a BTreeMap<String, String>> {
+    let index = namespaces.binary_search_by_key(&Some(name), |namespace| namespace.metadata.name.as_deref()).ok()?;
+    namespaces[index].metadata.labels.as_ref()
 }
 
-/// A place: label of nodes and its value.
+/// A topology domain: a node label key and value.
 type Domain<'a> = (&'a str, &'a str);
 
-/// What the other Pods mean for one Pod.
+/// Precomputed inter-Pod affinity state for the Pod being scheduled.
 #[derive(Default)]
-pub struct Neighbours<'a> {
-    /// For each required term, where such Pods are; None: the Pod is the first of its own group, so anywhere with the label will do.
-    near: Vec<(&'a str, Option<BTreeSet<&'a str>>)>,
-    /// Where Pods are that this one keeps away from.
-    away: BTreeSet<Domain<'a>>,
-    /// Where Pods are that keep this one away.
-    repelled: BTreeSet<Domain<'a>>,
+pub struct AffinityState<'a> {
+    /// For each required term, the topology key and the domains with matching Pods. `None` means
+    /// that the Pod is the first of its group, so any node with the label qualifies.
+    affinity: Vec<(&'a str, Option<BTreeSet<&'a str>>)>,
+    /// Domains excluded by this Pod's anti-affinity.
+    anti_affinity: BTreeSet<Domain<'a>>,
+    /// Domains excluded by the anti-affinity of existing Pods.
+    existing_anti_affinity: BTreeSet<Domain<'a>>,
     weights: BTreeMap<Domain<'a>, i64>,
 }
 
-fn terms(pod: &Pod, near: bool) -> (&[PodAffinityTerm], &[WeightedPodAffinityTerm]) {
+fn terms(pod: &Pod, is_affinity: bool) -> (&[PodAffinityTerm], &[WeightedPodAffinityTerm]) {
     let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
-    let (required, preferred) = if near {
+    let (required, preferred) = if is_affinity {
         let affinity = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
         (
             affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_deref()),
@@ -57,86 +57,93 @@ fn terms(pod: &Pod, near: bool) -> (&[PodAffinityTerm], &[WeightedPodAffinityTer
     (required.unwrap_or_default(), preferred.unwrap_or_default())
 }
 
-/// Whether the Pod keeps others away; only such Pods are asked about each newcomer.
-pub fn repels(pod: &Pod) -> bool {
+/// Returns whether the Pod has required anti-affinity terms. Only such Pods are checked against
+/// each incoming Pod.
+pub fn has_required_anti_affinity(pod: &Pod) -> bool {
     !terms(pod, false).0.is_empty()
 }
 
 /// Whether a required anti-affinity term of either Pod selects the other.
 pub fn conflicts(pod: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
-    let avoids = |owner: &Pod, target: &Pod| terms(owner, false).0.iter().any(|term| speaks_of(term, owner, target, namespaces));
+    let avoids = |owner: &Pod, target: &Pod| terms(owner, false).0.iter().any(|term| term_matches(term, owner, target, namespaces));
     avoids(pod, other) || avoids(other, pod)
 }
 
-/// Whether `other` is one of the Pods that the term of `owner` speaks of.
-fn speaks_of(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
+/// Returns whether `term`, which belongs to `owner`, selects `other`.
+fn term_matches(term: &PodAffinityTerm, owner: &Pod, other: &Pod, namespaces: &Namespaces) -> bool {
     let namespace = other.metadata.namespace.as_deref().unwrap_or_default();
     let named = term.namespaces.iter().flatten().any(|name| name == namespace);
-    let own = term.namespaces.as_deref().unwrap_or_default().is_empty() && term.namespace_selector.is_none();
+    let same_namespace_only = term.namespaces.as_deref().unwrap_or_default().is_empty() && term.namespace_selector.is_none();
     let selected =
-        term.namespace_selector.as_ref().is_some_and(|selector| label_selector::matches(Some(selector), labels_of(namespaces, namespace)));
-    if !(named || selected || (own && owner.metadata.namespace.as_deref().unwrap_or_default() == namespace)) {
+        term.namespace_selector.as_ref().is_some_and(|selector| label_selector::matches(Some(selector), namespace_labels(namespaces, namespace)));
+    if !(named || selected || (same_namespace_only && owner.metadata.namespace.as_deref().unwrap_or_default() == namespace)) {
         return false;
     }
-    // `matchLabelKeys` and `mismatchLabelKeys` are part of the selector since the Pod was made (`api::strategy`).
+    // `api::strategy` merges `matchLabelKeys` and `mismatchLabelKeys` into the selector when the
+    // Pod is created.
     label_selector::matches(term.label_selector.as_ref(), other.metadata.labels.as_ref())
 }
 
-/// For each kind of Pod that this one must be near to, the most important one of the node. It can do without those of which one `stays` on
-/// another node nearby, and without its own kind if none stays anywhere else: then it is the first of its group.
-pub fn needed<'a>(
+/// Returns the Pods on the node that preemption must spare: the highest-priority match for each
+/// required affinity term of `pod`.
+///
+/// A term needs no peer on this node if a match `stays` on another node in the same domain, or if
+/// `pod` matches the term itself and no match stays on any other node, which makes it the first of
+/// its group.
+pub fn required_peers<'a>(
     pod: &Pod,
-    room: &Room<'a>,
-    rooms: &BTreeMap<&str, Room<'_>>,
+    node_info: &NodeInfo<'a>,
+    node_infos: &BTreeMap<&str, NodeInfo<'_>>,
     namespaces: &Namespaces,
     stays: impl Fn(&Pod) -> bool,
 ) -> Vec<&'a Arc<Pod>> {
-    let mut kept = Vec::new();
+    let mut peers = Vec::new();
     for term in terms(pod, true).0 {
-        let here = room.placed.iter().copied().filter(|other| speaks_of(term, pod, other, namespaces));
-        let Some(one) = here.max_by_key(|other| (stays(other), priority(other))) else { continue };
+        let matching = node_info.placed.iter().copied().filter(|other| term_matches(term, pod, other, namespaces));
+        let Some(peer) = matching.max_by_key(|other| (stays(other), priority(other))) else { continue };
         let key = term.topology_key.as_str();
-        let others = || rooms.values().filter(|other| !std::ptr::eq(other.node, room.node) && other.label(key).is_some());
-        let has_one = |other: &Room<'_>| other.placed.iter().any(|there| speaks_of(term, pod, there, namespaces) && stays(there));
-        let nearby = others().filter(|other| other.label(key) == room.label(key)).any(has_one);
-        let is_first = || speaks_of(term, pod, pod, namespaces) && !others().any(has_one);
-        if !nearby && !is_first() {
-            kept.push(one);
+        let others = || node_infos.values().filter(|other| !std::ptr::eq(other.node, node_info.node) && other.label(key).is_some());
+        let has_peer = |other: &NodeInfo<'_>| other.placed.iter().any(|candidate| term_matches(term, pod, candidate, namespaces) && stays(candidate));
+        let has_peer_in_domain = others().filter(|other| other.label(key) == node_info.label(key)).any(has_peer);
+        let is_first = || term_matches(term, pod, pod, namespaces) && !others().any(has_peer);
+        if !has_peer_in_domain && !is_first() {
+            peers.push(peer);
         }
     }
-    kept
+    peers
 }
 
-impl<'a> Neighbours<'a> {
-    pub fn of(pod: &'a Pod, rooms: &BTreeMap<&'a str, Room<'a>>, namespaces: &Namespaces) -> Self {
-        let ((near, near_soft), (away, away_soft)) = (terms(pod, true), terms(pod, false));
-        let mut result = Neighbours::default();
-        for room in rooms.values() {
-            for existing in &room.repelling {
-                for term in terms(existing, false).0.iter().filter(|term| speaks_of(term, existing, pod, namespaces)) {
-                    result.repelled.extend(room.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
+impl<'a> AffinityState<'a> {
+    /// Evaluates the affinity terms of `pod` and of the existing Pods.
+    pub fn new(pod: &'a Pod, node_infos: &BTreeMap<&'a str, NodeInfo<'a>>, namespaces: &Namespaces) -> Self {
+        let ((affinity, preferred_affinity), (anti_affinity, preferred_anti_affinity)) = (terms(pod, true), terms(pod, false));
+        let mut result = AffinityState::default();
+        for node_info in node_infos.values() {
+            for existing in &node_info.anti_affinity_pods {
+                for term in terms(existing, false).0.iter().filter(|term| term_matches(term, existing, pod, namespaces)) {
+                    result.existing_anti_affinity.extend(node_info.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
                 }
             }
         }
-        for term in near {
-            let mut found = BTreeSet::new();
-            for room in rooms.values().filter(|room| room.placed.iter().any(|other| speaks_of(term, pod, other, namespaces))) {
-                found.extend(room.label(&term.topology_key));
+        for term in affinity {
+            let mut domains = BTreeSet::new();
+            for node_info in node_infos.values().filter(|node_info| node_info.placed.iter().any(|other| term_matches(term, pod, other, namespaces))) {
+                domains.extend(node_info.label(&term.topology_key));
             }
-            let first = found.is_empty() && speaks_of(term, pod, pod, namespaces);
-            result.near.push((&term.topology_key, (!first).then_some(found)));
+            let first = domains.is_empty() && term_matches(term, pod, pod, namespaces);
+            result.affinity.push((&term.topology_key, (!first).then_some(domains)));
         }
-        for term in away {
-            for room in rooms.values().filter(|room| room.expected().any(|other| speaks_of(term, pod, other, namespaces))) {
-                result.away.extend(room.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
+        for term in anti_affinity {
+            for node_info in node_infos.values().filter(|node_info| node_info.placed_and_nominated().any(|other| term_matches(term, pod, other, namespaces))) {
+                result.anti_affinity.extend(node_info.label(&term.topology_key).map(|value| (term.topology_key.as_str(), value)));
             }
         }
-        for (soft, sign) in [(near_soft, 1), (away_soft, -1)] {
+        for (soft, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
             for weighted in soft {
                 let term = &weighted.pod_affinity_term;
-                for room in rooms.values() {
-                    let count = room.placed.iter().filter(|other| speaks_of(term, pod, other, namespaces)).count();
-                    if let Some(value) = room.label(&term.topology_key) {
+                for node_info in node_infos.values() {
+                    let count = node_info.placed.iter().filter(|other| term_matches(term, pod, other, namespaces)).count();
+                    if let Some(value) = node_info.label(&term.topology_key) {
                         let weight = i64::from(weighted.weight) * sign * i64::try_from(count).unwrap_or(i64::MAX);
                         *result.weights.entry((&term.topology_key, value)).or_default() += weight;
                     }
@@ -146,25 +153,25 @@ impl<'a> Neighbours<'a> {
         result
     }
 
-    /// Why the node is not for this Pod.
-    pub fn refusal(&self, room: &Room<'_>) -> Option<&'static str> {
-        let in_any = |domains: &BTreeSet<Domain<'_>>| domains.iter().any(|(key, value)| room.label(key) == Some(value));
-        let near = |(key, places): &(&str, Option<BTreeSet<&str>>)| {
-            room.label(key).is_some_and(|value| places.as_ref().is_none_or(|places| places.contains(value)))
+    /// Returns the reason why the node violates a required term, if it does.
+    pub fn rejection_reason(&self, node_info: &NodeInfo<'_>) -> Option<&'static str> {
+        let in_any = |domains: &BTreeSet<Domain<'_>>| domains.iter().any(|(key, value)| node_info.label(key) == Some(value));
+        let satisfies_term = |(key, domains): &(&str, Option<BTreeSet<&str>>)| {
+            node_info.label(key).is_some_and(|value| domains.as_ref().is_none_or(|domains| domains.contains(value)))
         };
-        if !self.near.iter().all(near) {
+        if !self.affinity.iter().all(satisfies_term) {
             Some("node(s) didn't match pod affinity rules")
-        } else if in_any(&self.away) {
-            Some(AWAY)
-        } else if in_any(&self.repelled) {
-            Some(REPELLED)
+        } else if in_any(&self.anti_affinity) {
+            Some(ANTI_AFFINITY_CONFLICT)
+        } else if in_any(&self.existing_anti_affinity) {
+            Some(EXISTING_ANTI_AFFINITY_CONFLICT)
         } else {
             None
         }
     }
 
     /// Sum of the weights of preferred terms.
-    pub fn preference(&self, room: &Room<'_>) -> i64 {
-        self.weights.iter().filter(|((key, value), _)| room.label(key) == Some(value)).map(|(_, weight)| weight).sum()
+    pub fn preference(&self, node_info: &NodeInfo<'_>) -> i64 {
+        self.weights.iter().filter(|((key, value), _)| node_info.label(key) == Some(value)).map(|(_, weight)| weight).sum()
     }
 }

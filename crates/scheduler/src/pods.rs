@@ -1,76 +1,80 @@
-//! The Pods that scheduling looks at: those that wait for a node, and those that take room on one.
+//! An incrementally maintained index of pending and placed Pods.
 //!
-//! In: each Pod as it changes. Out: what looking at all Pods anew would give, without the work. Never: a Pod that has ended; an old
-//! version.
+//! It always equals an index rebuilt from the latest version of every Pod. Terminal Pods are left
+//! out.
 
-use crate::{queue::Queue, requests::Demand, waits};
+use crate::{queue::Queue, requests::Demand, needs_scheduling};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::pod::{has_ended, node as node_of};
+use piecework_api::pod::{has_terminated, node as node_of};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// A Pod that takes room.
+/// A Pod that uses a node's capacity.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Placed {
-    /// The Pod need not name it yet.
+pub struct PlacedPod {
+    /// The node name, which may not be in the Pod's spec yet.
     pub node: String,
     pub pod: Arc<Pod>,
     pub demand: Demand,
 }
 
-impl Placed {
-    pub fn on(node: String, pod: Arc<Pod>) -> Self {
-        Placed { demand: Demand::of(&pod), node, pod }
+impl PlacedPod {
+    /// Places `pod` on `node` and computes its resource requests.
+    pub fn new(node: String, pod: Arc<Pod>) -> Self {
+        PlacedPod { demand: Demand::from_pod(&pod), node, pod }
     }
 
-    /// None: it takes no room.
-    pub fn of(pod: &Arc<Pod>) -> Option<Self> {
-        let node = node_of(pod).filter(|_| !has_ended(pod))?;
-        Some(Placed::on(node.to_owned(), pod.clone()))
+    /// Returns `None` if the Pod is unbound or terminal.
+    pub fn from_pod(pod: &Arc<Pod>) -> Option<Self> {
+        let node = node_of(pod).filter(|_| !has_terminated(pod))?;
+        Some(PlacedPod::new(node.to_owned(), pod.clone()))
     }
 }
 
-/// By UID.
+/// Pending and placed Pods, keyed by UID.
 #[derive(Debug, Default, PartialEq)]
-pub struct Pods {
+pub struct PodIndex {
     pub waiting: BTreeMap<String, Arc<Pod>>,
-    pub placed: BTreeMap<String, Arc<Placed>>,
-    /// Those that wait, once more.
+    pub placed: BTreeMap<String, Arc<PlacedPod>>,
+    /// The Pods in `waiting`, in scheduling order.
     pub queue: Queue,
 }
 
-impl Pods {
-    fn leave_queue(&mut self, pod: &Pod) {
-        if let Some(known) = self.waiting.get(uid(pod)) {
-            self.queue.remove(known);
+impl PodIndex {
+    fn dequeue(&mut self, pod: &Pod) {
+        if let Some(queued) = self.waiting.get(uid(pod)) {
+            self.queue.remove(queued);
         }
     }
 
-    /// Takes in the newest version of a Pod. Out: whether decisions may be others now: it has begun or ceased to wait or to take room, asks
-    /// for something else, or has other labels, by which Pods look for each other.
+    /// Records the latest version of a Pod.
+    ///
+    /// Returns whether the change can affect scheduling: the Pod entered or left the pending or
+    /// placed set, or its requirements or labels changed.
     pub fn update(&mut self, pod: &Arc<Pod>) -> bool {
-        self.leave_queue(pod);
-        if waits(pod) {
+        self.dequeue(pod);
+        if needs_scheduling(pod) {
             self.queue.insert(pod);
         }
-        let asks_the_same = |old: &Arc<Pod>, new: &Arc<Pod>| old.metadata.labels == new.metadata.labels && old.spec == new.spec;
-        let waiting = set(&mut self.waiting, uid(pod), waits(pod).then(|| pod.clone()), asks_the_same);
-        let counts_the_same =
-            |old: &Arc<Placed>, new: &Arc<Placed>| counted_as(&old.pod) == counted_as(&new.pod) && old.demand == new.demand;
-        let placed = set(&mut self.placed, uid(pod), Placed::of(pod).map(Arc::new), counts_the_same);
+        let same_pending = |old: &Arc<Pod>, new: &Arc<Pod>| old.metadata.labels == new.metadata.labels && old.spec == new.spec;
+        let waiting = update_entry(&mut self.waiting, uid(pod), needs_scheduling(pod).then(|| pod.clone()), same_pending);
+        let same_placed =
+            |old: &Arc<PlacedPod>, new: &Arc<PlacedPod>| topology_inputs(&old.pod) == topology_inputs(&new.pod) && old.demand == new.demand;
+        let placed = update_entry(&mut self.placed, uid(pod), PlacedPod::from_pod(pod).map(Arc::new), same_placed);
         waiting || placed
     }
 
-    /// The Pod is gone. Out: whether it waited or took room.
+    /// Removes a deleted Pod. Returns whether it was pending or placed.
     pub fn remove(&mut self, pod: &Pod) -> bool {
-        self.leave_queue(pod);
+        self.dequeue(pod);
         let waiting = self.waiting.remove(uid(pod)).is_some();
         let placed = self.placed.remove(uid(pod)).is_some();
         waiting || placed
     }
 }
 
-/// What rules about neighbours see of a Pod: one that is being deleted does not count for a spread.
-fn counted_as(pod: &Pod) -> (Option<&BTreeMap<String, String>>, bool) {
+/// Returns the fields that affinity and spread rules read. Terminating Pods do not count towards
+/// topology spread.
+fn topology_inputs(pod: &Pod) -> (Option<&BTreeMap<String, String>>, bool) {
     (pod.metadata.labels.as_ref(), pod.metadata.deletion_timestamp.is_some())
 }
 
@@ -78,16 +82,16 @@ fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// Out: whether there is one now and was none before, or the other way round, or another one than before.
-fn set<T>(all: &mut BTreeMap<String, T>, uid: &str, value: Option<T>, same: impl Fn(&T, &T) -> bool) -> bool {
-    let Some(value) = value else { return all.remove(uid).is_some() };
-    match all.get_mut(uid) {
+/// Inserts, replaces or removes an entry. Returns whether it changed.
+fn update_entry<T>(map: &mut BTreeMap<String, T>, uid: &str, value: Option<T>, same: impl Fn(&T, &T) -> bool) -> bool {
+    let Some(value) = value else { return map.remove(uid).is_some() };
+    match map.get_mut(uid) {
         Some(old) => {
-            let news = !same(old, &value);
+            let changed = !same(old, &value);
             *old = value;
-            news
+            changed
         }
-        None => all.insert(uid.to_owned(), value).is_none(),
+        None => map.insert(uid.to_owned(), value).is_none(),
     }
 }
 
@@ -99,16 +103,16 @@ mod tests {
 
     use super::*;
 
-    /// What a Pod can be to the scheduler.
+    /// Returns Pod states with their expected classification.
     fn states() -> Vec<(Value, &'static str)> {
         let ended = json!({"phase": "Succeeded"});
         vec![
-            (json!({"spec": {}}), "waits"),
+            (json!({"spec": {}}), "pending"),
             (json!({"spec": {"schedulingGates": [{"name": "g"}]}}), "nothing"),
             (json!({"spec": {"schedulerName": "mine"}}), "nothing"),
             (json!({"spec": {}, "status": ended}), "nothing"),
-            (json!({"spec": {"nodeName": "a"}}), "takes room"),
-            (json!({"spec": {"nodeName": "b"}, "status": {"phase": "Running"}}), "takes room"),
+            (json!({"spec": {"nodeName": "a"}}), "placed"),
+            (json!({"spec": {"nodeName": "b"}, "status": {"phase": "Running"}}), "placed"),
             (json!({"spec": {"nodeName": "a"}, "status": ended}), "nothing"),
         ]
     }
@@ -121,26 +125,26 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_and_who_takes_room() {
+    fn classifies_pending_and_placed_pods() {
         for (state, expected) in states() {
-            let mut pods = Pods::default();
+            let mut pods = PodIndex::default();
             let pod = pod(0, &state, 1);
-            let (news, again) = (pods.update(&pod), pods.update(&pod));
-            let found = match (pods.waiting.len(), pods.placed.len()) {
-                (1, 0) => "waits",
-                (0, 1) => "takes room",
+            let (changed, changed_again) = (pods.update(&pod), pods.update(&pod));
+            let actual = match (pods.waiting.len(), pods.placed.len()) {
+                (1, 0) => "pending",
+                (0, 1) => "placed",
                 _ => "nothing",
             };
-            assert_eq!((found, news, again, pods.remove(&pod)), (expected, expected != "nothing", false, expected != "nothing"), "{state}");
+            assert_eq!((actual, changed, changed_again, pods.remove(&pod)), (expected, expected != "nothing", false, expected != "nothing"), "{state}");
         }
     }
 
     #[test]
-    fn changes_that_matter() {
+    fn update_reports_only_relevant_changes() {
         let waiting = json!({"metadata": {"uid": "1", "labels": {"app": "a"}}, "spec": {"containers": []}});
         let mut placed = waiting.clone();
         placed["spec"]["nodeName"] = json!("n");
-        // (before, what changes, whether decisions may change)
+        // (Pod, changed field, new value, affects scheduling)
         let rows = [
             (&waiting, "/spec/tolerations", json!([{"operator": "Exists"}]), true),
             (&waiting, "/spec/nodeSelector", json!({"disk": "yes"}), true),
@@ -154,7 +158,7 @@ mod tests {
         ];
         for (before, path, value, expected) in rows {
             let typed = |pod: &Value| Arc::new(piecework_codec::from_value(pod.clone()).unwrap());
-            let mut pods = Pods::default();
+            let mut pods = PodIndex::default();
             pods.update(&typed(before));
             let mut after = before.clone();
             let (parent, field) = path.rsplit_once('/').unwrap();
@@ -164,28 +168,28 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever happened to the Pods, what was kept is what looking at those that are there now gives. None: the Pod is gone.
+        /// A state of `None` deletes the Pod.
         #[test]
-        fn nothing_is_left_of_earlier_versions(changes in prop::collection::vec((0usize..5, prop::option::of((0usize..7, 0u8..3))), 0..60)) {
-            let (mut kept, mut there) = (Pods::default(), BTreeMap::new());
+        fn incremental_index_matches_rebuilt_index(changes in prop::collection::vec((0usize..5, prop::option::of((0usize..7, 0u8..3))), 0..60)) {
+            let (mut incremental, mut live) = (PodIndex::default(), BTreeMap::new());
             for (uid, state) in changes {
                 match state {
                     Some((state, cpu)) => {
                         let pod = pod(uid, &states()[state].0, cpu);
-                        kept.update(&pod);
-                        there.insert(uid, pod);
+                        incremental.update(&pod);
+                        live.insert(uid, pod);
                     }
                     None => {
-                        if let Some(pod) = there.remove(&uid) {
-                            kept.remove(&pod);
+                        if let Some(pod) = live.remove(&uid) {
+                            incremental.remove(&pod);
                         }
                     }
                 }
-                let mut anew = Pods::default();
-                for pod in there.values() {
-                    anew.update(pod);
+                let mut rebuilt = PodIndex::default();
+                for pod in live.values() {
+                    rebuilt.update(pod);
                 }
-                prop_assert_eq!(&kept, &anew);
+                prop_assert_eq!(&incremental, &rebuilt);
             }
         }
     }

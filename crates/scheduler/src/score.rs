@@ -1,28 +1,28 @@
-//! How well a node that fits suits a Pod.
-//!
-//! In: a Pod, a node with its room. Out: an order. Never: a refusal.
+//! Scores the nodes that passed filtering.
 
-use crate::{filter::Room, pod_affinity::Neighbours, requests::Demand, spread::Spread, taint};
+use crate::{filter::NodeInfo, pod_affinity::AffinityState, requests::Demand, spread::SpreadState, taint};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::affinity;
 use std::cmp::Reverse;
 
-/// Larger is better: fewer soft taints, more preferred labels and neighbours, a more even spread, more free cpu and memory (in
-/// thousandths), fewer Pods.
+/// A node's score; higher is better. In order: fewer untolerated `PreferNoSchedule` taints, more
+/// preferred affinity weight, a more even spread, more free CPU and memory (in thousandths), fewer
+/// Pods.
 pub type Score = (Reverse<usize>, i64, i64, i128, Reverse<i64>);
 
-pub fn score(pod: &Pod, demand: &Demand, room: &Room<'_>, neighbours: &Neighbours<'_>, spread: &Spread<'_>) -> Score {
+/// Scores a node for `pod`.
+pub fn score(pod: &Pod, demand: &Demand, node_info: &NodeInfo<'_>, affinity_state: &AffinityState<'_>, spread: &SpreadState<'_>) -> Score {
     let spec = pod.spec.as_ref();
     let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-    let soft = room.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule" && !taint::tolerated(taint, tolerations)).count();
-    let preference = spec.map_or(0, |spec| affinity::preference(spec, room.node));
-    let free: i128 = ["cpu", "memory"].iter().map(|resource| free_share(demand, room, resource)).sum();
-    (Reverse(soft), preference.saturating_add(neighbours.preference(room)), spread.preference(room), free, Reverse(room.pods))
+    let soft_taints = node_info.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)).count();
+    let preference = spec.map_or(0, |spec| affinity::preference(spec, node_info.node));
+    let free: i128 = ["cpu", "memory"].iter().map(|resource| free_share(demand, node_info, resource)).sum();
+    (Reverse(soft_taints), preference.saturating_add(affinity_state.preference(node_info)), spread.preference(node_info), free, Reverse(node_info.pods))
 }
 
-/// What stays free of a resource with the Pod on the node, in thousandths of it.
-fn free_share(demand: &Demand, room: &Room<'_>, resource: &str) -> i128 {
-    let allocatable = room.allocatable.get(resource).copied().unwrap_or_default().nano;
-    let used = room.assumed.get(resource).copied().unwrap_or_default().plus(demand.assumed(resource)).nano;
+/// Returns the fraction of a resource that remains free after placing the Pod, in thousandths.
+fn free_share(demand: &Demand, node_info: &NodeInfo<'_>, resource: &str) -> i128 {
+    let allocatable = node_info.allocatable.get(resource).copied().unwrap_or_default().nano;
+    let used = node_info.assumed.get(resource).copied().unwrap_or_default().plus(demand.scoring_request(resource)).nano;
     if allocatable <= 0 { 0 } else { (allocatable - used).max(0).saturating_mul(1000) / allocatable }
 }

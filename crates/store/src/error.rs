@@ -1,7 +1,4 @@
-//! What can go wrong at the store's boundary.
-//!
-//! In: refusals of the memory and failures of the disk. Out: one error type that tells a caller what to do next.
-//! Never: a Kubernetes reason; the API server translates.
+//! Store errors. The API server maps them to Kubernetes status reasons.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,27 +8,29 @@ use crate::model::{Entry, Revision};
 /// An error returned by a store operation.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// An expectation failed; `actual` is the key's state now. Re-read and retry.
+    /// A precondition failed. `actual` is the key's current state. Read again and retry.
     #[error("conflict on {key}")]
     Conflict { key: Arc<str>, actual: Option<Entry> },
-    /// The revision is older than history, or was lost in a crash, or was never given out by this store. List again.
+    /// The revision was compacted, lost in a crash, or never issued. The caller must relist.
     #[error("revision {requested} was compacted (oldest is {oldest})")]
     Compacted { requested: Revision, oldest: Revision },
+    /// The store has been closed.
     #[error("the store is closed")]
     Closed,
+    /// Another process holds the lock on this directory.
     #[error("store directory {0} is in use by another server")]
     InUse(PathBuf),
     /// The store cannot be reached now. Nothing was changed; try again later.
     #[error("the store cannot be reached: {0}")]
     Unavailable(String),
-    /// No answer in time: the write may have happened or not. Read before trying again.
-    #[error("the store did not answer in time: {0}")]
+    /// The request timed out and may or may not have been applied. Read before retrying.
+    #[error("store request timed out: {0}")]
     TimedOut(String),
-    /// The backend takes no value or transaction of this size.
+    /// The value or transaction exceeds the backend's size limit.
     #[error("too large for the store: {0}")]
     TooLarge(String),
     /// A transaction contains more than one operation on this key.
-    #[error("store: a transaction names key {0} twice")]
+    #[error("store: duplicate key {0} in transaction")]
     DuplicateKey(Arc<str>),
     /// The etcd endpoints or the key prefix are invalid.
     #[error("store: {0}")]
@@ -51,9 +50,9 @@ pub enum Error {
 }
 
 impl Error {
-    /// A failure of the disk or the database, with what was being done.
-    pub(crate) fn backend(doing: &str, cause: impl std::fmt::Display) -> Self {
-        Error::Backend(format!("{doing}: {cause}"))
+    /// Wraps a disk or database error with the operation that failed.
+    pub(crate) fn backend(context: &str, cause: impl std::fmt::Display) -> Self {
+        Error::Backend(format!("{context}: {cause}"))
     }
 }
 
@@ -61,16 +60,16 @@ impl Error {
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BackupError {
     /// The directory to back up contains no database.
-    #[error("{0} is no store")]
+    #[error("{0} does not contain a store")]
     StoreNotFound(PathBuf),
     /// The backup would overwrite this file.
-    #[error("{0} exists")]
+    #[error("{0} already exists")]
     FileExists(PathBuf),
     /// The restore would overwrite the store in this directory.
-    #[error("{0} holds a store already: move the whole directory away first")]
+    #[error("{0} already contains a store; move the directory aside first")]
     StoreExists(PathBuf),
     /// An interrupted restore left this partial file behind.
-    #[error("a restoration was cut off: restore again, or remove {0} to begin empty")]
+    #[error("a previous restore was interrupted; restore again, or remove {0} to start with an empty store")]
     IncompleteRestore(PathBuf),
     /// The file was not created by [`backup`](crate::embedded::backup()).
     #[error("the file is not a backup of a piecework store")]
@@ -87,12 +86,12 @@ pub enum CopyError {
     #[error("the target is not empty")]
     TargetNotEmpty,
     /// An earlier copy into this store did not finish.
-    #[error("a copy into this store did not end well: copy again, into a new directory or --etcd-prefix")]
+    #[error("a previous copy into this store did not complete; copy again into a new directory or --etcd-prefix")]
     Incomplete,
     /// Verification found a difference between the source and the target.
-    #[error("the copy differs from its source: does a server write to the target?")]
+    #[error("the copy differs from its source; make sure that no server is using the target")]
     Mismatch,
     /// The source changed during the copy.
-    #[error("the source was written to while it was copied: stop its servers first")]
+    #[error("the source was modified during the copy; stop its servers first")]
     SourceModified,
 }

@@ -1,102 +1,101 @@
-//! A queue of places of history, most of them packed: a busy time leaves hundreds of thousands, which hardly anybody asks for.
+//! A compressed queue of change locations, ordered by revision.
 //!
-//! In: places in the order of their revisions. Out: the same. Never: unpacks more than one block that is not asked for; keeps the room of
-//! its busiest hour.
+//! A burst of writes leaves hundreds of thousands of locations that are rarely read. All but both
+//! ends of the queue are packed into blocks, which are unpacked on demand.
 
 use std::collections::VecDeque;
 
 use prost::encoding::{decode_varint, encode_varint};
 
 use crate::model::Revision;
-use crate::record::{NUMBERS, Place};
+use crate::record::{FIELD_COUNT, ChangeLocation};
 
-/// Places that are packed together: some 3 bytes each, instead of 32.
-const PACKED_PLACES: usize = 4096;
+/// The number of locations per block. Each takes about 3 bytes instead of 32.
+const BLOCK_LEN: usize = 4096;
 
 #[derive(Debug, Default)]
-pub(super) struct Places {
-    /// Empty only if all is.
-    oldest: VecDeque<Place>,
+pub(super) struct HistoryIndex {
+    /// Empty only if the whole queue is empty.
+    oldest: VecDeque<ChangeLocation>,
     blocks: VecDeque<Block>,
     /// Not empty while there are blocks.
-    newest: Vec<Place>,
+    newest: Vec<ChangeLocation>,
 }
 
 #[derive(Debug)]
 struct Block {
     last: Revision,
-    /// Each number of each place less that of the place before, as protobuf writes a `sint64`: all first numbers, then all second ones,
-    /// and so on. Compressed.
-    differences: Box<[u8]>,
+    /// The fields in column order, delta-encoded as zigzag varints and compressed.
+    deltas: Box<[u8]>,
 }
 
-impl Places {
+impl HistoryIndex {
     pub(super) fn len(&self) -> usize {
-        self.oldest.len() + self.blocks.len() * PACKED_PLACES + self.newest.len()
+        self.oldest.len() + self.blocks.len() * BLOCK_LEN + self.newest.len()
     }
 
-    pub(super) fn front(&self) -> Option<&Place> {
+    pub(super) fn front(&self) -> Option<&ChangeLocation> {
         self.oldest.front()
     }
 
-    pub(super) fn back(&self) -> Option<&Place> {
+    pub(super) fn back(&self) -> Option<&ChangeLocation> {
         self.newest.last().or(self.oldest.back())
     }
 
-    pub(super) fn push_back(&mut self, place: Place) {
+    pub(super) fn push_back(&mut self, location: ChangeLocation) {
         if self.oldest.is_empty() {
-            return self.oldest.push_back(place);
+            return self.oldest.push_back(location);
         }
-        if self.newest.len() == PACKED_PLACES {
+        if self.newest.len() == BLOCK_LEN {
             self.blocks.push_back(Block::pack(&self.newest));
             self.newest.clear();
         }
-        self.newest.push(place);
+        self.newest.push(location);
     }
 
-    /// The oldest, unless it is after `revision`.
-    pub(super) fn pop_through(&mut self, revision: Revision) -> Option<Place> {
+    /// Removes the oldest location unless it is after `revision`.
+    pub(super) fn pop_through(&mut self, revision: Revision) -> Option<ChangeLocation> {
         self.front().filter(|oldest| oldest.revision <= revision)?;
-        let place = self.oldest.pop_front();
+        let location = self.oldest.pop_front();
         if self.oldest.is_empty() {
             self.oldest = self.blocks.pop_front().map_or_else(|| std::mem::take(&mut self.newest).into(), |block| block.unpack().collect());
         }
-        place
+        location
     }
 
-    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = Place> {
-        let oldest = self.oldest.range(self.oldest.partition_point(|place| place.revision <= revision)..).copied();
+    pub(super) fn after(&self, revision: Revision) -> impl Iterator<Item = ChangeLocation> {
+        let oldest = self.oldest.range(self.oldest.partition_point(|location| location.revision <= revision)..).copied();
         let blocks = self.blocks.range(self.blocks.partition_point(|block| block.last <= revision)..).flat_map(Block::unpack);
-        oldest.chain(blocks).chain(self.newest.iter().copied()).skip_while(move |place| place.revision <= revision)
+        oldest.chain(blocks).chain(self.newest.iter().copied()).skip_while(move |location| location.revision <= revision)
     }
 }
 
 impl Block {
-    fn pack(places: &[Place]) -> Self {
-        let mut differences = Vec::new();
-        for column in 0..NUMBERS {
-            let mut before = 0;
-            for number in places.iter().map(|place| place.numbers()[column]) {
-                let difference = number.wrapping_sub(std::mem::replace(&mut before, number));
-                encode_varint(((difference << 1) ^ (difference >> 63)).cast_unsigned(), &mut differences);
+    fn pack(locations: &[ChangeLocation]) -> Self {
+        let mut deltas = Vec::new();
+        for column in 0..FIELD_COUNT {
+            let mut previous = 0;
+            for number in locations.iter().map(|location| location.fields()[column]) {
+                let delta = number.wrapping_sub(std::mem::replace(&mut previous, number));
+                encode_varint(((delta << 1) ^ (delta >> 63)).cast_unsigned(), &mut deltas);
             }
         }
-        let compressed = zstd::bulk::compress(&differences, 1).expect("any bytes can be compressed in memory");
-        Block { last: places.last().map_or(0, |place| place.revision), differences: compressed[..].into() }
+        let compressed = zstd::bulk::compress(&deltas, 1).expect("in-memory compression cannot fail");
+        Block { last: locations.last().map_or(0, |location| location.revision), deltas: compressed[..].into() }
     }
 
-    fn unpack(&self) -> impl Iterator<Item = Place> + use<> {
-        let differences = zstd::decode_all(&self.differences[..]).expect("`pack` has compressed them");
-        let (mut rest, mut places) = (&differences[..], vec![[0_i64; NUMBERS]; PACKED_PLACES]);
-        for column in 0..NUMBERS {
+    fn unpack(&self) -> impl Iterator<Item = ChangeLocation> + use<> {
+        let deltas = zstd::decode_all(&self.deltas[..]).expect("the block was compressed by `pack`");
+        let (mut rest, mut locations) = (&deltas[..], vec![[0_i64; FIELD_COUNT]; BLOCK_LEN]);
+        for column in 0..FIELD_COUNT {
             let mut number = 0_i64;
-            for place in &mut places {
-                let written = decode_varint(&mut rest).expect("a block has so many");
-                number = number.wrapping_add((written >> 1).cast_signed() ^ -(written & 1).cast_signed());
-                place[column] = number;
+            for location in &mut locations {
+                let zigzag = decode_varint(&mut rest).expect("blocks are always full");
+                number = number.wrapping_add((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
+                location[column] = number;
             }
         }
-        places.into_iter().map(Place::from_numbers)
+        locations.into_iter().map(ChangeLocation::from_fields)
     }
 }
 
@@ -111,21 +110,21 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(24))]
         #[test]
-        fn it_is_a_queue(steps in prop::collection::vec((0..3 * PACKED_PLACES, 0..PACKED_PLACES as u64, 1..i64::MAX), 1..6)) {
-            let (mut places, mut model, mut rows) = (Places::default(), VecDeque::new(), 1_i64..);
-            for (added, forgotten, any) in steps {
+        fn behaves_like_vec_deque(steps in prop::collection::vec((0..3 * BLOCK_LEN, 0..BLOCK_LEN as u64, 1..i64::MAX), 1..6)) {
+            let (mut locations, mut model, mut rows) = (HistoryIndex::default(), VecDeque::new(), 1_i64..);
+            for (added, pruned, any) in steps {
                 for row in rows.by_ref().take(added) {
-                    // Transactions of three, so that some lie across two blocks.
-                    let (previous, at) = ((row % 5 > 0).then_some(any / row), Duration::from_secs(row as u64 / 100));
-                    let place = Place::new(row as u64 / 3, row, previous, row % 2 == 0, (any >> (row % 64)) as usize, at);
-                    places.push_back(place);
-                    model.push_back(place);
+                    // Use three changes per transaction, so that some span two blocks.
+                    let (previous, published_at) = ((row % 5 > 0).then_some(any / row), Duration::from_secs(row as u64 / 100));
+                    let location = ChangeLocation::new(row as u64 / 3, row, previous, row % 2 == 0, (any >> (row % 64)) as usize, published_at);
+                    locations.push_back(location);
+                    model.push_back(location);
                 }
-                let through = model.front().map_or(0, |oldest| oldest.revision) + forgotten;
-                let later = model.partition_point(|place| place.revision <= through);
-                prop_assert!(places.after(through).eq(model.range(later..).copied()));
-                prop_assert!(std::iter::from_fn(|| places.pop_through(through)).eq(model.drain(..later)));
-                prop_assert_eq!((places.len(), places.front(), places.back()), (model.len(), model.front(), model.back()));
+                let through = model.front().map_or(0, |oldest| oldest.revision) + pruned;
+                let later = model.partition_point(|location| location.revision <= through);
+                prop_assert!(locations.after(through).eq(model.range(later..).copied()));
+                prop_assert!(std::iter::from_fn(|| locations.pop_through(through)).eq(model.drain(..later)));
+                prop_assert_eq!((locations.len(), locations.front(), locations.back()), (model.len(), model.front(), model.back()));
             }
         }
     }

@@ -57,10 +57,10 @@ mod watchers;
 #[cfg(test)]
 mod tests;
 
-pub use copy::{Copied, check_whole, copy, mark_whole};
+pub use copy::{CopySummary, check_complete, copy, mark_complete};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::{BackupError, CopyError, Error};
 pub use etcd::{EtcdOptions, EtcdStore};
-pub use model::{Change, Committed, Entry, Expect, Held, Op, Page, Revision, Transaction};
+pub use model::{Change, Committed, Entry, Expect, Usage, Op, Page, Revision, Transaction};
 pub use store::{Batch, Store};
 pub use watch::Watch;

@@ -1,8 +1,7 @@
-//! The present and the recent past, in memory: what every read is served from.
+//! The in-memory cache of current entries and recent history, which serves reads for both backends.
 //!
-//! In: groups of recorded changes, from the one writer of a backend alone. Out: entries, pages at a revision, watch registrations, rows
-//! that became needless.
-//! Never: I/O; a reader that waits for the disk.
+//! A single writer per backend publishes changes. The cache performs no I/O, so readers never wait
+//! for the disk while holding its lock.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -13,66 +12,69 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::history::{History, HistoryLimits};
-use crate::model::{Change, Entry, Held, Page, Revision};
-use crate::record::{Gap, Place, Recorded, Stored};
-use crate::usage::Sizes;
-use crate::watch::{Portion, Watch};
+use crate::model::{Change, Entry, Usage, Page, Revision};
+use crate::record::{Gap, ChangeLocation, RecordedChange, StoredEntry};
+use crate::usage::UsageTracker;
+use crate::watch::{ReplayBatch, Watch};
 use crate::watchers::Watchers;
 
-/// Changes that were made since the objects in memory last moved together, from which on they do so again.
+/// The minimum number of changes between repacks.
 const REPACK_AFTER_CHANGES: u64 = 1000;
-/// Objects move together only while no more changes than these are recent (`RESIDENT_AGE`): the work is over.
+/// Repack only when the store is quiet: at most this many changes within `RESIDENT_AGE`.
 const REPACK_RECENT_CHANGES: usize = 100;
-/// More bytes of objects than these stay where they are: readers wait while they move.
-const REPACK_BYTES: usize = 32 << 20;
-/// Bytes up to which objects that move together share one allocation: alone they would fill the gaps between the old ones.
+/// Larger caches are not repacked, because repacking blocks readers.
+const MAX_REPACK_BYTES: usize = 32 << 20;
+/// Values up to this size share one allocation after a repack. Allocated separately, they would
+/// land in the gaps of the fragmented heap.
 const REPACK_SMALL_BYTES: usize = 1 << 10;
-/// Bytes of all objects beyond which none share one: a single one that a slow watcher holds keeps all of it.
+/// Above this total size, values do not share an allocation, because a slow watcher holding one
+/// value would keep all of it alive.
 const REPACK_SHARED_BYTES: usize = 4 << 20;
 
-/// States of keys at some revision, where they were others than now; None: no such key.
-pub(super) type Past = BTreeMap<Arc<str>, Option<Entry>>;
+/// The state at an earlier revision of keys that have changed since. `None` means that the key did
+/// not exist.
+pub(super) type PreviousStates = BTreeMap<Arc<str>, Option<Entry>>;
 
-/// The memory behind its lock. Readers hold it briefly; only the backend's one writer publishes.
+/// The cache behind a lock. Readers hold it briefly, and only the backend's writer publishes.
 #[derive(Debug, Clone)]
-pub(super) struct SharedMemory(Arc<RwLock<Memory>>);
+pub(super) struct SharedCache(Arc<RwLock<Cache>>);
 
-impl SharedMemory {
-    pub(super) fn new(memory: Memory) -> Self {
-        SharedMemory(Arc::new(RwLock::new(memory)))
+impl SharedCache {
+    pub(super) fn new(memory: Cache) -> Self {
+        SharedCache(Arc::new(RwLock::new(memory)))
     }
 
-    pub(super) fn read(&self) -> RwLockReadGuard<'_, Memory> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Cache> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Memory> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Cache> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Memory {
-    current: BTreeMap<Arc<str>, Stored>,
-    /// Of `current`.
-    sizes: Sizes,
+pub(super) struct Cache {
+    current: BTreeMap<Arc<str>, StoredEntry>,
+    /// The memory usage of `current`.
+    sizes: UsageTracker,
     revision: Revision,
-    /// The oldest revision whose state can still be told.
+    /// The oldest revision that can still be read.
     compacted: Revision,
     gaps: Vec<Gap>,
     /// Changes after `compacted`.
     history: History,
     watchers: Watchers,
-    /// The revision at which `repack` last found that its time had come.
+    /// The revision at which a repack was last due.
     repacked: Revision,
     closed: bool,
 }
 
-impl Memory {
+impl Cache {
     pub(super) fn new(revision: Revision, compacted: Revision, gaps: Vec<Gap>) -> Self {
-        Memory {
+        Cache {
             current: BTreeMap::new(),
-            sizes: Sizes::default(),
+            sizes: UsageTracker::default(),
             revision,
             compacted,
             gaps,
@@ -83,51 +85,53 @@ impl Memory {
         }
     }
 
-    /// Takes what was durable before this memory existed: the present, and where the database has the changes that led to it.
-    pub(super) fn load(&mut self, present: BTreeMap<Arc<str>, Stored>, past: impl Iterator<Item = Place>) {
-        self.set_all(present);
-        past.for_each(|place| self.history.push_place(place));
+    /// Loads the current entries and the history locations from the database at startup.
+    pub(super) fn load(&mut self, entries: BTreeMap<Arc<str>, StoredEntry>, locations: impl Iterator<Item = ChangeLocation>) {
+        self.set_all(entries);
+        locations.for_each(|location| self.history.push_location(location));
     }
 
-    /// Begins anew with the state of one revision; what was before is not known any more, and watchers are told so.
+    /// Replaces the contents with a snapshot at `revision`. Discards the history and ends all
+    /// watches with `Compacted`.
     pub(super) fn reset(&mut self, entries: impl Iterator<Item = Entry>, revision: Revision) {
-        self.set_all(entries.map(|entry| (entry.key.clone(), Stored { entry, row: 0 })).collect());
+        self.set_all(entries.map(|entry| (entry.key.clone(), StoredEntry { entry, row: 0 })).collect());
         self.history.clear();
         self.gaps.clear();
         self.revision = revision;
         self.compacted = revision;
-        self.watchers.expel(revision);
+        self.watchers.terminate_all(revision);
     }
 
-    fn set_all(&mut self, present: BTreeMap<Arc<str>, Stored>) {
-        self.current = present;
-        self.sizes = Sizes::default();
-        self.current.iter().for_each(|(key, stored)| self.sizes.change(key, None, Some(&stored.entry)));
+    fn set_all(&mut self, entries: BTreeMap<Arc<str>, StoredEntry>) {
+        self.current = entries;
+        self.sizes = UsageTracker::default();
+        self.current.iter().for_each(|(key, stored)| self.sizes.update(key, None, Some(&stored.entry)));
     }
 
-    fn set_current(&mut self, recorded: &Recorded) {
+    fn set_current(&mut self, recorded: &RecordedChange) {
         let change = &recorded.change;
         let replaced = match &change.entry {
-            Some(entry) => self.current.insert(change.key.clone(), Stored { entry: entry.clone(), row: recorded.row }),
+            Some(entry) => self.current.insert(change.key.clone(), StoredEntry { entry: entry.clone(), row: recorded.row }),
             None => self.current.remove(&change.key),
         };
-        self.sizes.change(&change.key, replaced.as_ref().map(|replaced| &replaced.entry), change.entry.as_ref());
+        self.sizes.update(&change.key, replaced.as_ref().map(|replaced| &replaced.entry), change.entry.as_ref());
     }
 
-    pub(super) fn held(&self, directory: &str) -> Held {
-        self.sizes.held(directory)
+    pub(super) fn usage(&self, directory: &str) -> Usage {
+        self.sizes.usage(directory)
     }
 
     pub(super) fn size(&self, key: &str) -> usize {
         self.current.get(key).map_or(0, |stored| stored.entry.value.len())
     }
 
-    /// The newest revision, for the committer (which works also while the store closes).
+    /// Returns the latest revision. Unlike `revision`, this also works after closing, which the
+    /// committer needs.
     pub(super) fn newest(&self) -> Revision {
         self.revision
     }
 
-    pub(super) fn stored(&self, key: &str) -> Option<&Stored> {
+    pub(super) fn stored(&self, key: &str) -> Option<&StoredEntry> {
         self.current.get(key)
     }
 
@@ -142,8 +146,8 @@ impl Memory {
         self.current.get(key).map(|stored| &stored.entry)
     }
 
-    /// Makes a group visible: to readers and to watchers, in one step.
-    pub(super) fn publish(&mut self, changes: Vec<Recorded>, revision: Revision, now: Duration) {
+    /// Makes a group of changes visible to readers and watchers atomically.
+    pub(super) fn publish(&mut self, changes: Vec<RecordedChange>, revision: Revision, now: Duration) {
         self.watchers.publish(&changes, revision);
         for recorded in changes {
             self.set_current(&recorded);
@@ -152,23 +156,23 @@ impl Memory {
         self.revision = revision;
     }
 
-    /// Bytes of the present and of history, once all history of now has grown old.
-    pub(super) fn lasting_bytes(&self, limits: &HistoryLimits) -> usize {
-        self.held("").all + self.history.lasting_bytes(limits)
+    /// Estimates the size of the entries and history once the current history has expired.
+    pub(super) fn projected_bytes(&self, limits: &HistoryLimits) -> usize {
+        self.usage("").total + self.history.projected_bytes(limits)
     }
 
-    /// Whether `evict` would forget anything.
-    pub(super) fn has_surplus(&self, limits: &HistoryLimits, now: Duration) -> bool {
-        self.history.surplus(limits, now).is_some()
+    /// Returns whether `evict` would prune anything.
+    pub(super) fn needs_pruning(&self, limits: &HistoryLimits, now: Duration) -> bool {
+        self.history.oldest_prunable(limits, now).is_some()
     }
 
-    /// Forgets what exceeds the limits, at most `limits.at_once` revisions; answers with the rows that nothing needs any more. `synced`:
-    /// rows below it are in the database.
+    /// Prunes up to `limits.prune_batch` revisions that exceed the limits, and returns the obsolete
+    /// rows. Rows below `synced` are in the database and may be spilled.
     pub(super) fn evict(&mut self, limits: &HistoryLimits, now: Duration, synced: i64) -> Vec<i64> {
         let mut rows = Vec::new();
-        for _ in 0..limits.at_once {
-            let Some(revision) = self.history.surplus(limits, now) else { break };
-            self.forget_through(revision, &mut rows);
+        for _ in 0..limits.prune_batch {
+            let Some(revision) = self.history.oldest_prunable(limits, now) else { break };
+            self.prune_through(revision, &mut rows);
         }
         if let Some(resident) = &limits.resident {
             self.history.spill(resident, now, synced);
@@ -177,38 +181,38 @@ impl Memory {
         rows
     }
 
-    /// After much work, allocates what is left anew, all at once and so side by side. A few thousand Events that came one by one among the
-    /// Pods would keep nearly every page of that time from going back to the kernel.
+    /// Defragments the heap after a burst by reallocating all entries together. Otherwise a few
+    /// thousand surviving Events, allocated among short-lived Pods, would pin nearly every page.
     fn repack(&mut self) {
         if self.revision < self.repacked + REPACK_AFTER_CHANGES || self.history.resident_changes() > REPACK_RECENT_CHANGES {
             return;
         }
         self.repacked = self.revision;
-        let bytes = self.held("").all;
-        if bytes > REPACK_BYTES {
+        let bytes = self.usage("").total;
+        if bytes > MAX_REPACK_BYTES {
             return;
         }
         let is_small = |value: &Bytes| bytes <= REPACK_SHARED_BYTES && value.len() <= REPACK_SMALL_BYTES;
         let small: Vec<&[u8]> =
             self.current.values().map(|stored| &stored.entry.value).filter(|value| is_small(value)).map(|value| &value[..]).collect();
         let mut shared = Bytes::from(small.concat());
-        let anew = |Stored { entry, row }: &Stored| {
+        let reallocate = |StoredEntry { entry, row }: &StoredEntry| {
             let value = if is_small(&entry.value) { shared.split_to(entry.value.len()) } else { Bytes::copy_from_slice(&entry.value) };
             let entry = Entry { key: Arc::from(&*entry.key), value, ..*entry };
-            (entry.key.clone(), Stored { entry, row: *row })
+            (entry.key.clone(), StoredEntry { entry, row: *row })
         };
-        self.current = self.current.values().map(anew).collect();
+        self.current = self.current.values().map(reallocate).collect();
     }
 
-    /// Forgets history before `revision`; answers with the rows that nothing needs any more.
+    /// Discards the history before `revision` and returns the obsolete rows.
     pub(super) fn compact(&mut self, revision: Revision) -> Vec<i64> {
         let mut rows = Vec::new();
-        self.forget_through(revision.min(self.revision), &mut rows);
+        self.prune_through(revision.min(self.revision), &mut rows);
         rows
     }
 
-    fn forget_through(&mut self, revision: Revision, rows: &mut Vec<i64>) {
-        self.history.forget_through(revision, rows);
+    fn prune_through(&mut self, revision: Revision, rows: &mut Vec<i64>) {
+        self.history.prune_through(revision, rows);
         self.compacted = self.compacted.max(revision);
         self.gaps.retain(|gap| gap.resumed > self.compacted);
     }
@@ -217,8 +221,8 @@ impl Memory {
         self.compacted
     }
 
-    /// Refuses revisions whose state or whose following changes are not known.
-    pub(super) fn check_known(&self, requested: Revision) -> Result<(), Error> {
+    /// Fails with `Compacted` if the revision was pruned, lost or not yet issued.
+    pub(super) fn check_available(&self, requested: Revision) -> Result<(), Error> {
         self.revision()?;
         let unknown = |oldest| Err(Error::Compacted { requested, oldest });
         if requested < self.compacted || requested > self.revision {
@@ -231,19 +235,19 @@ impl Memory {
         }
     }
 
-    /// The newest revision of which only the database knows the changes.
+    /// Returns the latest revision whose changes are only on disk.
     pub(super) fn spilled_through(&self) -> Revision {
         self.history.spilled_through()
     }
 
-    /// Where the database has the first changes after `after` that are not in memory any more: some `count` of them.
-    pub(super) fn places_after(&self, after: Revision, count: usize) -> Result<Vec<Place>, Error> {
-        self.check_known(after)?;
-        Ok(self.history.places_after(after, count))
+    /// Returns the locations of about `count` spilled changes after `after`.
+    pub(super) fn locations_after(&self, after: Revision, count: usize) -> Result<Vec<ChangeLocation>, Error> {
+        self.check_available(after)?;
+        Ok(self.history.locations_after(after, count))
     }
 
-    /// Of the changes in memory after `after`, up to `through`: some `count`, and the rest of the last one's transaction. Out: those below
-    /// `prefix`, and how far they go.
+    /// Scans about `count` in-memory changes in `(after, through]`, stopping at a transaction
+    /// boundary. Returns those under `prefix` and the last revision covered.
     pub(super) fn changes_after(
         &self,
         prefix: &str,
@@ -251,50 +255,51 @@ impl Memory {
         through: Revision,
         count: usize,
     ) -> Result<(Vec<Change>, Revision), Error> {
-        self.check_known(after)?;
-        let (mut portion, mut last) = (Portion::default(), after);
-        for (number, change) in self.history.changes_after(after).take_while(|change| change.revision <= through).enumerate() {
-            if change.revision != last && (number >= count || portion.is_full_before(change.revision)) {
-                return Ok((portion.changes, last));
+        self.check_available(after)?;
+        let (mut batch, mut last) = (ReplayBatch::default(), after);
+        for (index, change) in self.history.changes_after(after).take_while(|change| change.revision <= through).enumerate() {
+            if change.revision != last && (index >= count || batch.is_full_before(change.revision)) {
+                return Ok((batch.changes, last));
             }
             last = change.revision;
             if change.key.starts_with(prefix) {
-                portion.push(change.clone());
+                batch.push(change.clone());
             }
         }
-        Ok((portion.changes, through))
+        Ok((batch.changes, through))
     }
 
-    /// `past`: what keys were before changes that are not in memory any more; of all such changes after `at`.
-    pub(super) fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>, past: &Past) -> Result<Page, Error> {
+    /// Lists one page. `previous` must cover all spilled changes after `at`.
+    pub(super) fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>, previous: &PreviousStates) -> Result<Page, Error> {
         let revision = at.unwrap_or(self.revision);
-        self.check_known(revision)?;
-        // As those of quotas mostly are, which every write asks for. There are far fewer directories to search than keys.
+        self.check_available(revision)?;
+        // Fast path for empty directories, such as the quotas that every write lists. There are far
+        // fewer directories than keys.
         if revision == self.revision && prefix.ends_with('/') && self.sizes.is_empty(prefix) {
-            return Ok(page(std::iter::empty(), limit, revision));
+            return Ok(build_page(std::iter::empty(), limit, revision));
         }
         let from = start.map_or(prefix, |start| start.max(prefix));
-        // The first change after `revision` tells a key's state at it.
-        let earlier = past.iter().filter(|(key, _)| &***key >= from);
-        let mut past: BTreeMap<&str, Option<&Entry>> = earlier.map(|(key, entry)| (&**key, entry.as_ref())).collect();
+        // A key's first change after `revision` holds its state at that revision.
+        let earlier = previous.iter().filter(|(key, _)| &***key >= from);
+        let mut previous: BTreeMap<&str, Option<&Entry>> = earlier.map(|(key, entry)| (&**key, entry.as_ref())).collect();
         for change in self.history.changes_after(revision) {
             if change.key.starts_with(prefix) && &*change.key >= from {
-                past.entry(&change.key).or_insert(change.previous.as_ref());
+                previous.entry(&change.key).or_insert(change.previous.as_ref());
             }
         }
         let unchanged = self
             .current
             .range::<str, _>((Bound::Included(from), Bound::Unbounded))
             .take_while(|(key, _)| key.starts_with(prefix))
-            .filter(|(key, _)| !past.contains_key(&***key))
+            .filter(|(key, _)| !previous.contains_key(&***key))
             .map(|(_, stored)| &stored.entry);
-        let entries = merge(unchanged, past.values().copied().flatten());
-        Ok(page(entries, limit, revision))
+        let entries = merge(unchanged, previous.values().copied().flatten());
+        Ok(build_page(entries, limit, revision))
     }
 
-    /// Registers a watcher whose first batches are all of history after `after` that is in memory; nothing can come between the two.
+    /// Atomically registers a watcher and queues the in-memory history after `after` for it.
     pub(super) fn watch(&mut self, prefix: &str, after: Revision) -> Result<Watch, Error> {
-        self.check_known(after)?;
+        self.check_available(after)?;
         let replay: Vec<Change> = self.history.changes_after(after).filter(|change| change.key.starts_with(prefix)).cloned().collect();
         Ok(self.watchers.register(prefix, replay))
     }
@@ -303,14 +308,14 @@ impl Memory {
         self.watchers.set_buffer(batches, bytes);
     }
 
-    /// Ends all watches and refuses reads from now on.
+    /// Ends all watches and rejects further reads.
     pub(super) fn close(&mut self) {
         self.closed = true;
         self.watchers.clear();
     }
 }
 
-/// Two ascending runs without a common key, as one.
+/// Merges two sorted sequences with disjoint keys.
 fn merge<'a>(left: impl Iterator<Item = &'a Entry>, right: impl Iterator<Item = &'a Entry>) -> impl Iterator<Item = &'a Entry> {
     let (mut left, mut right) = (left.peekable(), right.peekable());
     std::iter::from_fn(move || match (left.peek(), right.peek()) {
@@ -320,11 +325,11 @@ fn merge<'a>(left: impl Iterator<Item = &'a Entry>, right: impl Iterator<Item = 
     })
 }
 
-fn page<'a>(mut entries: impl Iterator<Item = &'a Entry>, limit: usize, revision: Revision) -> Page {
+fn build_page<'a>(mut entries: impl Iterator<Item = &'a Entry>, limit: usize, revision: Revision) -> Page {
     let size = if limit == 0 { usize::MAX } else { limit };
-    let taken: Vec<Entry> = entries.by_ref().take(size).cloned().collect();
+    let page_entries: Vec<Entry> = entries.by_ref().take(size).cloned().collect();
     let following = entries.next();
     let next = following.map(|entry| entry.key.clone());
     let remaining = following.map_or(0, |_| 1 + entries.count());
-    Page { entries: taken, revision, next, remaining }
+    Page { entries: page_entries, revision, next, remaining }
 }

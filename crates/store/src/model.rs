@@ -1,6 +1,4 @@
-//! The values that cross the store's boundary: entries, writes with expectations, pages, changes.
-//!
-//! In and out: plain data, cheap to clone (keys and values are shared, never copied). Never: behaviour of a backend.
+//! The data types of the store's API. Keys and values are reference-counted, so clones are cheap.
 
 use std::sync::Arc;
 
@@ -11,7 +9,7 @@ use crate::error::Error;
 /// A point in the store's history. An empty new store is at 1, so 0 is never a revision.
 pub type Revision = u64;
 
-/// A key's present (or once present) state.
+/// One version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub key: Arc<str>,
@@ -22,30 +20,35 @@ pub struct Entry {
     pub mod_revision: Revision,
 }
 
-/// What a write demands of the key's present state.
+/// A precondition on a key's current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expect {
+    /// No precondition.
     Anything,
+    /// The key does not exist.
     Absent,
-    /// The key exists and its `mod_revision` is this one.
+    /// The key exists with this `mod_revision`.
     Revision(Revision),
-    /// The key exists and holds these bytes: for a write that builds on one whose revision is not known yet.
+    /// The key exists with this value. Lets a write depend on another whose revision is not known
+    /// yet.
     Value(Bytes),
 }
 
 impl Expect {
-    pub(crate) fn is_met_by(&self, present: Option<&Entry>) -> bool {
+    pub(crate) fn is_met_by(&self, current: Option<&Entry>) -> bool {
         match self {
             Expect::Anything => true,
-            Expect::Absent => present.is_none(),
-            Expect::Revision(revision) => present.is_some_and(|entry| entry.mod_revision == *revision),
-            Expect::Value(value) => present.is_some_and(|entry| entry.value == *value),
+            Expect::Absent => current.is_none(),
+            Expect::Revision(revision) => current.is_some_and(|entry| entry.mod_revision == *revision),
+            Expect::Value(value) => current.is_some_and(|entry| entry.value == *value),
         }
     }
 }
 
+/// An operation in a [`Transaction`].
 #[derive(Debug, Clone)]
 pub enum Op {
+    /// Creates or replaces a key.
     Put {
         key: Arc<str>,
         expect: Expect,
@@ -56,7 +59,7 @@ pub enum Op {
         key: Arc<str>,
         expect: Expect,
     },
-    /// Changes nothing: a condition for the other operations.
+    /// Checks a precondition without changing the key.
     Check {
         key: Arc<str>,
         expect: Expect,
@@ -64,12 +67,14 @@ pub enum Op {
 }
 
 impl Op {
+    /// Returns the key that the operation applies to.
     pub fn key(&self) -> &Arc<str> {
         match self {
             Op::Put { key, .. } | Op::Delete { key, .. } | Op::Check { key, .. } => key,
         }
     }
 
+    /// Returns the operation's precondition.
     pub fn expect(&self) -> &Expect {
         match self {
             Op::Put { expect, .. } | Op::Delete { expect, .. } | Op::Check { expect, .. } => expect,
@@ -77,9 +82,10 @@ impl Op {
     }
 }
 
-/// Writes of a transaction apply all or not at all, at one revision. A key may appear only once.
+/// Operations that are applied atomically at one revision. A key may appear only once.
 ///
-/// A transaction whose puts all equal the stored bytes (and that deletes nothing) changes nothing: no revision, no event.
+/// A transaction that deletes nothing and writes only unchanged values is a no-op: it creates no
+/// revision and no watch event.
 #[derive(Debug, Clone, Default)]
 pub struct Transaction {
     pub ops: Vec<Op>,
@@ -87,21 +93,24 @@ pub struct Transaction {
     pub relaxed: bool,
 }
 
-/// `revision` is the transaction's revision. When nothing changed it is the newest `mod_revision` of the keys named
-/// (the store's revision if none of them exists): for one key, the revision its value carries.
+/// The result of a commit.
+///
+/// For a no-op, `revision` is the highest `mod_revision` of the transaction's keys, or the store's
+/// revision if none of them exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Committed {
     pub revision: Revision,
 }
 
-/// What present entries take of this process's memory, in bytes: their keys and values, and a fixed cost for each.
+/// The memory used by current entries, in bytes: keys, values and a fixed cost per entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Held {
-    pub all: usize,
-    /// Those whose key begins with the directory that was asked for.
+pub struct Usage {
+    pub total: usize,
+    /// The usage of the entries under the requested directory.
     pub in_directory: usize,
 }
 
+/// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
     pub entries: Vec<Entry>,
@@ -113,22 +122,23 @@ pub struct Page {
     pub remaining: usize,
 }
 
+/// A change to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub key: Arc<str>,
     pub revision: Revision,
-    /// None: deleted.
+    /// The new state, or `None` if the key was deleted.
     pub entry: Option<Entry>,
     /// State before the change.
     pub previous: Option<Entry>,
 }
 
-/// A transaction names each key once.
-pub(crate) fn refuse_duplicates(ops: &[Op]) -> Result<(), Error> {
+/// Fails if a key appears in more than one operation.
+pub(crate) fn reject_duplicate_keys(ops: &[Op]) -> Result<(), Error> {
     let mut keys: Vec<&str> = ops.iter().map(|op| &**op.key()).collect();
     keys.sort_unstable();
     match keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(twice) => Err(Error::DuplicateKey(twice[0].into())),
+        Some(duplicate) => Err(Error::DuplicateKey(duplicate[0].into())),
         None => Ok(()),
     }
 }

@@ -1,6 +1,4 @@
-//! Changes and entries as the memory keeps them, with their places in a database.
-//!
-//! In and out: plain data. Never: a meaning of a row for a backend without rows; such a one writes 0.
+//! Entries and changes paired with their database rows. The etcd backend uses 0 for all rows.
 
 use std::time::Duration;
 
@@ -8,59 +6,61 @@ use crate::model::{Change, Entry, Revision};
 
 /// An entry with the database row that holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct StoredEntry {
     pub entry: Entry,
     pub row: i64,
 }
 
 /// A change with its own row and the row of the state before it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Recorded {
+pub(super) struct RecordedChange {
     pub change: Change,
     pub row: i64,
     pub previous_row: Option<i64>,
 }
 
-/// Where a database has a change, and the state before it. There may be hundreds of thousands, so it is small.
+/// The database rows of a change and its previous state. Kept small, because there can be hundreds
+/// of thousands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct ChangeLocation {
     pub revision: Revision,
     pub row: i64,
     /// The row of the state before the change, 0 where there was none; negative when the change deleted the key.
     before: i64,
     bytes: u32,
-    /// The clock when it was published (or loaded), in seconds.
-    at: u32,
+    /// The time at which the change was published or loaded, in seconds.
+    published_at: u32,
 }
 
-// That a place is made of.
-pub(super) const NUMBERS: usize = 5;
+// The number of fields in a `ChangeLocation`.
+pub(super) const FIELD_COUNT: usize = 5;
 
-impl Place {
-    /// `previous`: row of the state before; a deletion has one.
-    pub(super) fn new(revision: Revision, row: i64, previous: Option<i64>, deletes: bool, bytes: usize, at: Duration) -> Self {
+impl ChangeLocation {
+    /// Creates a location. `previous` is the row of the previous state, which a deletion always
+    /// has.
+    pub(super) fn new(revision: Revision, row: i64, previous: Option<i64>, is_delete: bool, bytes: usize, published_at: Duration) -> Self {
         let before = previous.unwrap_or(0);
-        Place {
+        ChangeLocation {
             revision,
             row,
-            before: if deletes { -before } else { before },
+            before: if is_delete { -before } else { before },
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
-            at: u32::try_from(at.as_secs()).unwrap_or(u32::MAX),
+            published_at: u32::try_from(published_at.as_secs()).unwrap_or(u32::MAX),
         }
     }
 
-    pub(super) fn of(recorded: &Recorded, bytes: usize, at: Duration) -> Self {
-        let deletes = recorded.change.entry.is_none();
-        Place::new(recorded.change.revision, recorded.row, recorded.previous_row, deletes, bytes, at)
+    pub(super) fn from_recorded(recorded: &RecordedChange, bytes: usize, published_at: Duration) -> Self {
+        let is_delete = recorded.change.entry.is_none();
+        ChangeLocation::new(recorded.change.revision, recorded.row, recorded.previous_row, is_delete, bytes, published_at)
     }
 
-    pub(super) fn numbers(&self) -> [i64; NUMBERS] {
-        [self.revision.cast_signed(), self.row, self.before, self.bytes.into(), self.at.into()]
+    pub(super) fn fields(&self) -> [i64; FIELD_COUNT] {
+        [self.revision.cast_signed(), self.row, self.before, self.bytes.into(), self.published_at.into()]
     }
 
-    /// What `numbers` gave.
-    pub(super) fn from_numbers([revision, row, before, bytes, at]: [i64; NUMBERS]) -> Self {
-        Place { revision: revision.cast_unsigned(), row, before, bytes: bytes as u32, at: at as u32 }
+    /// The inverse of `fields`.
+    pub(super) fn from_fields([revision, row, before, bytes, published_at]: [i64; FIELD_COUNT]) -> Self {
+        ChangeLocation { revision: revision.cast_unsigned(), row, before, bytes: bytes as u32, published_at: published_at as u32 }
     }
 
     pub(super) fn previous_row(&self) -> Option<i64> {
@@ -71,18 +71,19 @@ impl Place {
         self.bytes as usize
     }
 
-    pub(super) fn at(&self) -> Duration {
-        Duration::from_secs(self.at.into())
+    pub(super) fn published_at(&self) -> Duration {
+        Duration::from_secs(self.published_at.into())
     }
 
-    /// What nothing needs any more when the change is forgotten: the state before it, and a deletion itself.
-    pub(super) fn needless_rows(&self) -> impl Iterator<Item = i64> + use<> {
+    /// Returns the rows that become obsolete when the change is pruned: the previous state and, for
+    /// a deletion, the change itself.
+    pub(super) fn obsolete_rows(&self) -> impl Iterator<Item = i64> + use<> {
         let deletion = (self.before < 0).then_some(self.row);
         self.previous_row().into_iter().chain(deletion)
     }
 }
 
-/// Revisions strictly between the two are lost: they had been reserved when the process died.
+/// Revisions strictly between the two bounds were reserved at the time of a crash and are lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Gap {
     pub last_known: u64,

@@ -1,44 +1,80 @@
-//! The one trait every backend implements.
-//!
-//! In: keys, prefixes, revisions, transactions. Out: entries, pages, watch streams. Never: a promise that only one backend can keep.
+//! The interface implemented by all backends.
 
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::model::{Change, Committed, Entry, Held, Page, Revision, Transaction};
+use crate::model::{Change, Committed, Entry, Usage, Page, Revision, Transaction};
 use crate::watch::Watch;
 
-/// What a watch says at a time: changes, which all watchers of a prefix share, or why it is over.
+/// One item of a watch: changes shared by all watchers of a prefix, or the error that ends the
+/// watch.
 pub type Batch = Result<Arc<[Change]>, Error>;
 
+/// A revisioned key-value store with transactions and watches.
 #[async_trait::async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// The newest revision that readers can see; whatever was acknowledged before the call, by whatever process, has been handed to
-    /// watchers when it returns.
+    /// Returns the latest revision. By then, every write acknowledged before the call, by any
+    /// process, has been published to watchers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is closed or unavailable.
     async fn revision(&self) -> Result<Revision, Error>;
-    /// The key's state and the store's revision at that moment.
+    /// Returns the key's entry and the store revision at which it was read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is closed or unavailable.
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error>;
-    /// Entries whose key begins with `prefix`, in key order, from `start` (inclusive) on, at most `limit` (0: all), as of `at` (None: now).
-    /// `Compacted` when `at` is not in history (too old, lost in a crash, or never given out).
+    /// Lists the entries under `prefix` in key order, beginning at `start` (inclusive). A `limit`
+    /// of 0 means unlimited. Reads at revision `at`, or at the latest one.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Compacted`] if `at` is too old, lost in a crash or not yet issued. Also
+    /// fails if the store is closed or unavailable.
     async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error>;
-    /// Applies the transaction. After its future is dropped it may still happen, but it is not begun or tried again.
+    /// Applies a transaction. If the future is dropped, an attempt in flight may still be applied,
+    /// but no new attempt starts.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Conflict`] if a precondition fails, and [`Error::TimedOut`] if the outcome
+    /// is unknown. Also fails if the transaction is invalid or too large, or the backend cannot
+    /// write.
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error>;
-    /// Whether transactions that are under way together are as a rule applied in the order of their first polls. Then it pays to send one
-    /// that builds on another (`Expect::Value`) without waiting for that. Nothing but speed may depend on it.
-    fn keeps_order(&self) -> bool {
+    /// Returns whether concurrent transactions are usually applied in the order of their first
+    /// poll. If so, dependent writes can be pipelined with [`Expect::Value`](crate::Expect::Value).
+    /// This is only a performance hint.
+    fn preserves_order(&self) -> bool {
         false
     }
-    /// Changes to keys beginning with `prefix` after revision `after`. A slow receiver never blocks writers: past a named limit it gets
-    /// `Compacted` instead of what waited for it, and may watch again from where it was.
+    /// Watches the keys under `prefix` for changes after revision `after`.
+    ///
+    /// A slow receiver never blocks writers. When its buffer overflows, it gets
+    /// [`Error::Compacted`] instead of the buffered changes and can watch again from its last
+    /// revision.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Compacted`] if `after` is not in the history. Also fails if the store is
+    /// closed or unavailable.
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error>;
-    /// Forgets history before `revision` (at most up to the present one).
+    /// Discards the history before `revision`, which is capped at the latest revision.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is closed or the backend cannot write.
     async fn compact(&self, revision: Revision) -> Result<(), Error>;
-    /// `directory` ends with a slash. The answer is at least as new as the last read: in etcd it may lack what was committed since, also
-    /// by the caller.
-    fn held(&self, directory: &str) -> Held;
-    /// Bytes of a key's value, as quickly and as old; 0 where there is none.
+    /// Returns the total memory usage and that of `directory`, which must end with a slash.
+    ///
+    /// The result is at least as recent as the last read. With etcd it may miss later commits,
+    /// including the caller's.
+    fn usage(&self, directory: &str) -> Usage;
+    /// Returns the size of a key's value in bytes, or 0 if it does not exist. May be stale like
+    /// [`Store::usage`].
     fn size(&self, key: &str) -> usize;
-    /// What the store has counted, in the Prometheus text format.
+    /// Returns the store's metrics in the Prometheus text format.
     fn metrics(&self) -> String {
         String::new()
     }

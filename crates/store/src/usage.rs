@@ -1,24 +1,24 @@
-//! What the present entries take: all together, and by directory, which is a key up to its last slash.
+//! Tracks the memory used by current entries, in total and per directory.
 //!
-//! In: entries that come and go. Out: bytes. Never: a place for a directory without entries.
+//! A key's directory is its prefix up to the last slash. Empty directories are removed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::history::change_bytes;
-use crate::model::{Entry, Held};
+use crate::model::{Entry, Usage};
 
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
-    all: usize,
+pub(super) struct UsageTracker {
+    total: usize,
     by_directory: BTreeMap<Box<str>, usize>,
 }
 
-impl Sizes {
-    /// A key's state changes; None: it does not exist.
-    pub(super) fn change(&mut self, key: &str, before: Option<&Entry>, after: Option<&Entry>) {
+impl UsageTracker {
+    /// Accounts for a change to a key. `None` means that the key does not exist.
+    pub(super) fn update(&mut self, key: &str, before: Option<&Entry>, after: Option<&Entry>) {
         let [before, after] = [before, after].map(|entry| entry.map_or(0, |entry| change_bytes(key.len(), entry.value.len())));
-        self.all = self.all + after - before;
+        self.total = self.total + after - before;
         let directory = &key[..key.rfind('/').map_or(0, |slash| slash + 1)];
         match self.by_directory.get_mut(directory) {
             Some(bytes) if *bytes + after == before => drop(self.by_directory.remove(directory)),
@@ -28,17 +28,17 @@ impl Sizes {
         }
     }
 
-    pub(super) fn held(&self, directory: &str) -> Held {
-        Held { all: self.all, in_directory: self.below(directory).sum() }
+    pub(super) fn usage(&self, directory: &str) -> Usage {
+        Usage { total: self.total, in_directory: self.sizes_under(directory).sum() }
     }
 
-    /// Whether nothing lies in the directory, or below it.
+    /// Returns whether the directory and its subdirectories have no entries.
     pub(super) fn is_empty(&self, directory: &str) -> bool {
-        self.below(directory).next().is_none()
+        self.sizes_under(directory).next().is_none()
     }
 
-    fn below(&self, directory: &str) -> impl Iterator<Item = usize> {
+    fn sizes_under(&self, directory: &str) -> impl Iterator<Item = usize> {
         let from = self.by_directory.range::<str, _>((Bound::Included(directory), Bound::Unbounded));
-        from.take_while(move |(below, _)| below.starts_with(directory)).map(|(_, bytes)| *bytes)
+        from.take_while(move |(name, _)| name.starts_with(directory)).map(|(_, bytes)| *bytes)
     }
 }

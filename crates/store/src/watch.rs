@@ -1,7 +1,7 @@
-//! What a watcher holds: first what was before it came, then what happens.
+//! The receiving end of a watch.
 //!
-//! In: what was before, read some at a time, and batches of the store's writer. Out: batches in order. Never: a change twice, or a newer
-//! one before all older ones; a long past at once.
+//! A watch replays history in bounded batches and then delivers live changes, each exactly once and
+//! in order.
 
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -9,63 +9,65 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use crate::error::Error;
-use crate::history::held_bytes;
+use crate::history::memory_bytes;
 use crate::model::{Change, Revision};
 use crate::store::Batch;
 
-/// Changes read at a time, and the rest of the last one's transaction.
+/// The number of changes per history read, extended to the end of a transaction.
 pub(crate) const CHANGES_PER_READ: usize = 128;
 
-/// Bytes of the past that a watcher gets at a time, and the rest of the last transaction. Its server encodes them for it alone, and keeps
-/// that until the client reads.
+/// The size of a replay batch, extended to the end of a transaction. The server encodes each batch
+/// for a single watcher and buffers it until the client reads.
 pub(crate) const BYTES_PER_READ: usize = 256 << 10;
 
-/// Changes of the past that go to a watcher together.
+/// A batch of historical changes for one watcher.
 #[derive(Default)]
-pub(crate) struct Portion {
+pub(crate) struct ReplayBatch {
     pub(crate) changes: Vec<Change>,
     bytes: usize,
 }
 
-impl Portion {
-    /// Whether a change of this revision belongs to the next one.
+impl ReplayBatch {
+    /// Returns whether a change at `revision` must start a new batch.
     pub(crate) fn is_full_before(&self, revision: Revision) -> bool {
         self.bytes >= BYTES_PER_READ && self.changes.last().is_some_and(|last| last.revision != revision)
     }
 
     pub(crate) fn push(&mut self, change: Change) {
-        self.bytes += held_bytes(&change);
+        self.bytes += memory_bytes(&change);
         self.changes.push(change);
     }
 }
 
-/// Reads what was before a watch's live part.
-pub(crate) trait Earlier: std::fmt::Debug + Send {
-    /// The next changes, whole transactions of them; possibly none although more follow. None: that was all.
+/// Reads the history that precedes a watch's live changes.
+pub(crate) trait HistorySource: std::fmt::Debug + Send {
+    /// Returns the next whole transactions, or `None` at the end. A batch may be empty even though
+    /// more follow.
     fn read(&mut self) -> Option<Result<Vec<Change>, Error>>;
 }
 
 /// Batches of changes in order; changes of one transaction are never split over two batches. Ends after an `Err`, or when the store closes.
 #[derive(Debug)]
 pub struct Watch {
-    past: Option<Box<dyn Earlier>>,
-    /// None after an error that the past ended with.
+    history: Option<Box<dyn HistorySource>>,
+    /// `None` after the history replay has failed.
     live: Option<Arc<Mutex<mpsc::Receiver<Batch>>>>,
 }
 
-/// The writer's hold on what waits for a watcher.
+/// The writer's weak handle to a watcher's buffered batches.
 #[derive(Debug)]
 pub(crate) struct Backlog(Weak<Mutex<mpsc::Receiver<Batch>>>);
 
 impl Backlog {
-    /// Throws it away. `last_word` gets the revision before its first change, if it had any. Until that has returned the receiver finds
-    /// nothing out: it would take the silence for being up to date.
-    pub(crate) fn discard(&self, last_word: impl FnOnce(Option<Revision>)) {
+    /// Discards the buffered batches and calls `send_error` with the revision before the first one,
+    /// if any. The receiver is locked throughout, so it cannot mistake the empty buffer for being
+    /// up to date.
+    pub(crate) fn discard(&self, send_error: impl FnOnce(Option<Revision>)) {
         let Some(live) = self.0.upgrade() else { return };
         let mut live = lock(&live);
         let before = live.try_recv().ok().and_then(|first| Some(first.ok()?.first()?.revision - 1));
         while live.try_recv().is_ok() {}
-        last_word(before);
+        send_error(before);
     }
 }
 
@@ -75,60 +77,61 @@ fn lock(live: &Mutex<mpsc::Receiver<Batch>>) -> MutexGuard<'_, mpsc::Receiver<Ba
 
 impl From<mpsc::Receiver<Batch>> for Watch {
     fn from(live: mpsc::Receiver<Batch>) -> Self {
-        Watch { past: None, live: Some(Arc::new(Mutex::new(live))) }
+        Watch { history: None, live: Some(Arc::new(Mutex::new(live))) }
     }
 }
 
 impl Watch {
-    /// `past`: all that is before its first batch.
-    pub(crate) fn after(self, past: impl Earlier + 'static) -> Self {
-        Watch { past: Some(Box::new(past)), ..self }
+    /// Replays `history` before the live changes.
+    pub(crate) fn with_history(self, history: impl HistorySource + 'static) -> Self {
+        Watch { history: Some(Box::new(history)), ..self }
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
         Backlog(self.live.as_ref().map(Arc::downgrade).unwrap_or_default())
     }
 
-    /// The next batch; None when the watch is over. Dropping the future loses nothing.
+    /// Returns the next batch, or `None` when the watch has ended. This method is cancel safe.
     pub async fn recv(&mut self) -> Option<Batch> {
-        while let Some(past) = &mut self.past {
-            // There may be many, and other tasks have work to do.
+        while let Some(history) = &mut self.history {
+            // Yield so that a long replay does not starve other tasks.
             tokio::task::yield_now().await;
-            match past.read() {
+            match history.read() {
                 Some(Ok(batch)) if batch.is_empty() => {}
-                Some(batch) => return Some(self.checked(batch)),
-                None => self.past = None,
+                Some(batch) => return Some(self.close_on_error(batch)),
+                None => self.history = None,
             }
         }
         let live = self.live.as_ref()?;
         poll_fn(|context| lock(live).poll_recv(context)).await
     }
 
-    /// Whether all that is left to come is new. The past may be long.
+    /// Returns whether the history replay has finished.
     pub fn is_live(&self) -> bool {
-        self.past.is_none()
+        self.history.is_none()
     }
 
-    /// The next batch if there is one already.
+    /// Returns the next batch without waiting.
     ///
     /// # Errors
-    /// `Empty` when nothing has happened, `Disconnected` when the watch is over.
+    ///
+    /// Returns `Empty` if no batch is ready, and `Disconnected` if the watch has ended.
     pub fn try_recv(&mut self) -> Result<Batch, TryRecvError> {
-        while let Some(past) = &mut self.past {
-            match past.read() {
+        while let Some(history) = &mut self.history {
+            match history.read() {
                 Some(Ok(batch)) if batch.is_empty() => {}
-                Some(batch) => return Ok(self.checked(batch)),
-                None => self.past = None,
+                Some(batch) => return Ok(self.close_on_error(batch)),
+                None => self.history = None,
             }
         }
         lock(self.live.as_ref().ok_or(TryRecvError::Disconnected)?).try_recv()
     }
 
-    /// Nothing follows an error.
-    fn checked(&mut self, past: Result<Vec<Change>, Error>) -> Batch {
-        if past.is_err() {
-            (self.past, self.live) = (None, None);
+    /// Ends the watch if the history read failed.
+    fn close_on_error(&mut self, history: Result<Vec<Change>, Error>) -> Batch {
+        if history.is_err() {
+            (self.history, self.live) = (None, None);
         }
-        past.map(Into::into)
+        history.map(Into::into)
     }
 }

@@ -1,9 +1,7 @@
-//! Hands published changes to watchers, each behind a bounded buffer.
+//! Fans out published changes to watchers through bounded buffers.
 //!
-//! In: registrations with their replay, and groups of changes. Out: batches per watcher, or `Compacted` as the last word to one that is too
-//! slow.
-//! Never: waits for a receiver; splits a transaction over two batches; copies a change for each of many watchers; keeps changes for one
-//! that it has dropped, who may never read again.
+//! Publishing never blocks. Watchers of a prefix share batches, which contain whole transactions.
+//! If a watcher falls behind, its buffer is freed and it receives a final `Compacted` error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,121 +10,121 @@ use tokio::sync::mpsc;
 
 use crate::embedded::{WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES};
 use crate::error::Error;
-use crate::history::held_bytes;
+use crate::history::memory_bytes;
 use crate::model::{Change, Revision};
-use crate::record::Recorded;
+use crate::record::RecordedChange;
 use crate::store::Batch;
-use crate::watch::{Backlog, Portion, Watch};
+use crate::watch::{Backlog, ReplayBatch, Watch};
 
-/// Changes below one prefix that became visible together, for all its watchers.
+/// Changes under one prefix that were published together, shared by its watchers.
 struct SharedBatch {
     changes: Arc<[Change]>,
     bytes: usize,
-    /// Who misses them can go on from here.
+    /// The revision from which a watcher that misses this batch can resume.
     before: Revision,
 }
 
 impl SharedBatch {
-    /// None: nothing for these watchers.
+    /// Returns `None` if there are no changes.
     fn new(changes: Vec<Change>) -> Option<Self> {
         let before = changes.first()?.revision - 1;
-        Some(SharedBatch { bytes: changes.iter().map(held_bytes).sum(), changes: changes.into(), before })
+        Some(SharedBatch { bytes: changes.iter().map(memory_bytes).sum(), changes: changes.into(), before })
     }
 }
 
-fn portions(changes: Vec<Change>) -> Vec<SharedBatch> {
-    let (mut all, mut portion) = (Vec::new(), Portion::default());
+fn split_replay(changes: Vec<Change>) -> Vec<SharedBatch> {
+    let (mut batches, mut batch) = (Vec::new(), ReplayBatch::default());
     for change in changes {
-        if portion.is_full_before(change.revision) {
-            all.extend(SharedBatch::new(std::mem::take(&mut portion).changes));
+        if batch.is_full_before(change.revision) {
+            batches.extend(SharedBatch::new(std::mem::take(&mut batch).changes));
         }
-        portion.push(change);
+        batch.push(change);
     }
-    all.extend(SharedBatch::new(portion.changes));
-    all
+    batches.extend(SharedBatch::new(batch.changes));
+    batches
 }
 
 #[derive(Debug)]
 struct Watcher {
     sender: mpsc::Sender<Batch>,
-    /// Room kept free so that a full buffer can still be followed by an error.
-    last_word: mpsc::OwnedPermit<Batch>,
+    /// A reserved slot, so that an error can be sent even when the buffer is full.
+    error_permit: mpsc::OwnedPermit<Batch>,
     backlog: Backlog,
-    /// Bytes of each batch that may still wait for the receiver, the oldest first.
-    waiting: VecDeque<usize>,
-    /// Their sum.
-    waiting_bytes: usize,
+    /// The sizes of the batches that may still be buffered, oldest first.
+    buffered: VecDeque<usize>,
+    /// The sum of `buffered`.
+    buffered_bytes: usize,
 }
 
 impl Watcher {
-    /// Gives the watcher back if it goes on.
-    fn offer(mut self, batch: &SharedBatch, newest: Revision, most_bytes: usize) -> Option<Watcher> {
+    /// Sends a batch. Returns `None` if the watcher is closed or too slow.
+    fn offer(mut self, batch: &SharedBatch, newest: Revision, max_bytes: usize) -> Option<Watcher> {
         if self.sender.is_closed() {
             return None;
         }
-        self.forget_received();
-        if self.waiting_bytes <= most_bytes && self.sender.try_send(Ok(Arc::clone(&batch.changes))).is_ok() {
-            self.waiting.push_back(batch.bytes);
-            self.waiting_bytes += batch.bytes;
+        self.release_received();
+        if self.buffered_bytes <= max_bytes && self.sender.try_send(Ok(Arc::clone(&batch.changes))).is_ok() {
+            self.buffered.push_back(batch.bytes);
+            self.buffered_bytes += batch.bytes;
             return Some(self);
         }
-        tracing::debug!(newest, bytes = self.waiting_bytes, "a watcher is too slow and is dropped");
+        tracing::debug!(newest, bytes = self.buffered_bytes, "dropping a slow watcher");
         self.backlog.discard(|before| {
-            self.last_word.send(Err(Error::Compacted { requested: before.unwrap_or(batch.before), oldest: newest }));
+            self.error_permit.send(Err(Error::Compacted { requested: before.unwrap_or(batch.before), oldest: newest }));
         });
         None
     }
 
-    fn forget_received(&mut self) {
-        // One place is taken by the permit for the last word.
-        let still_there = self.sender.max_capacity() - self.sender.capacity() - 1;
-        let received = self.waiting.len().saturating_sub(still_there);
-        self.waiting_bytes -= self.waiting.drain(..received).sum::<usize>();
+    fn release_received(&mut self) {
+        // `error_permit` occupies one slot.
+        let queued = self.sender.max_capacity() - self.sender.capacity() - 1;
+        let received = self.buffered.len().saturating_sub(queued);
+        self.buffered_bytes -= self.buffered.drain(..received).sum::<usize>();
     }
 }
 
 #[derive(Debug)]
 pub(super) struct Watchers {
     by_prefix: BTreeMap<String, Vec<Watcher>>,
-    most_batches: usize,
-    most_bytes: usize,
+    max_batches: usize,
+    max_bytes: usize,
 }
 
 impl Default for Watchers {
     fn default() -> Self {
-        Watchers { by_prefix: BTreeMap::new(), most_batches: WATCH_BUFFER_BATCHES, most_bytes: WATCH_BUFFER_BYTES }
+        Watchers { by_prefix: BTreeMap::new(), max_batches: WATCH_BUFFER_BATCHES, max_bytes: WATCH_BUFFER_BYTES }
     }
 }
 
 impl Watchers {
     pub(super) fn set_buffer(&mut self, batches: usize, bytes: usize) {
-        (self.most_batches, self.most_bytes) = (batches.max(1), bytes);
+        (self.max_batches, self.max_bytes) = (batches.max(1), bytes);
     }
 
     pub(super) fn register(&mut self, prefix: &str, replay: Vec<Change>) -> Watch {
-        let replay = portions(replay);
-        // The replay and the last word have places of their own.
-        let (sender, receiver) = mpsc::channel(self.most_batches + replay.len().max(1) + 1);
-        let last_word = sender.clone().try_reserve_owned().expect("a new channel has room");
+        let replay = split_replay(replay);
+        // Add slots for the replay and the final error.
+        let (sender, receiver) = mpsc::channel(self.max_batches + replay.len().max(1) + 1);
+        let error_permit = sender.clone().try_reserve_owned().expect("a new channel has capacity");
         let watch = Watch::from(receiver);
-        let mut watcher = Watcher { sender, last_word, backlog: watch.backlog(), waiting: VecDeque::new(), waiting_bytes: 0 };
+        let mut watcher = Watcher { sender, error_permit, backlog: watch.backlog(), buffered: VecDeque::new(), buffered_bytes: 0 };
         for replay in replay {
-            watcher.waiting.push_back(replay.bytes);
-            watcher.waiting_bytes += replay.bytes;
-            watcher.sender.try_send(Ok(replay.changes)).expect("a new channel has room for the replay");
+            watcher.buffered.push_back(replay.bytes);
+            watcher.buffered_bytes += replay.bytes;
+            watcher.sender.try_send(Ok(replay.changes)).expect("the channel is sized for the replay");
         }
         self.by_prefix.entry(prefix.to_owned()).or_default().push(watcher);
         watch
     }
 
-    pub(super) fn publish(&mut self, changes: &[Recorded], newest: Revision) {
-        let most_bytes = self.most_bytes;
+    pub(super) fn publish(&mut self, changes: &[RecordedChange], newest: Revision) {
+        let max_bytes = self.max_bytes;
         self.by_prefix.retain(|prefix, watchers| {
             let changes = changes.iter().map(|recorded| &recorded.change);
             match SharedBatch::new(changes.filter(|change| change.key.starts_with(prefix.as_str())).cloned().collect()) {
                 Some(batch) => {
                     *watchers =
-                        std::mem::take(watchers).into_iter().filter_map(|watcher| watcher.offer(&batch, newest, most_bytes)).collect();
+                        std::mem::take(watchers).into_iter().filter_map(|watcher| watcher.offer(&batch, newest, max_bytes)).collect();
                 }
                 None => watchers.retain(|watcher| !watcher.sender.is_closed()),
             }
@@ -134,10 +132,10 @@ impl Watchers {
         });
     }
 
-    /// The last word to all: what follows is not known.
-    pub(super) fn expel(&mut self, newest: Revision) {
+    /// Ends all watches with `Compacted`.
+    pub(super) fn terminate_all(&mut self, newest: Revision) {
         for watcher in std::mem::take(&mut self.by_prefix).into_values().flatten() {
-            watcher.last_word.send(Err(Error::Compacted { requested: newest, oldest: newest }));
+            watcher.error_permit.send(Err(Error::Compacted { requested: newest, oldest: newest }));
         }
     }
 
@@ -154,14 +152,14 @@ mod tests {
     use super::*;
     use crate::model::Entry;
 
-    fn write(revision: Revision, bytes: usize) -> Recorded {
+    fn write(revision: Revision, bytes: usize) -> RecordedChange {
         let key: Arc<str> = "/k".into();
         let entry = Entry { key: key.clone(), value: vec![b'x'; bytes].into(), create_revision: 1, mod_revision: revision };
-        Recorded { change: Change { key, revision, entry: Some(entry), previous: None }, row: 0, previous_row: None }
+        RecordedChange { change: Change { key, revision, entry: Some(entry), previous: None }, row: 0, previous_row: None }
     }
 
     #[test]
-    fn who_never_reads_holds_no_more_than_so_many_bytes_and_then_none() {
+    fn stalled_watcher_is_bounded_by_bytes_then_freed() {
         let mut watchers = Watchers::default();
         watchers.set_buffer(1000, 10_000);
         let mut idle = watchers.register("/", vec![write(2, 6000).change]);

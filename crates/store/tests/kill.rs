@@ -1,7 +1,8 @@
-//! kill -9 at any point loses no acknowledged strict write, tears no transaction and gives no shown revision out again.
+//! Checks that SIGKILL loses no acknowledged strict write, tears no transaction and causes no
+//! revision to be reused.
 //!
-//! The parent re-executes this test binary as a writer, reads the acknowledgements from its stdout and kills it after a drawn number of
-//! them.
+//! The test runs its own binary as a writer, reads acknowledgements from its stdout, and kills it
+//! after a pseudorandom number of them.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Write};
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use piecework_harness::host_test;
 use piecework_store::{EmbeddedOptions, EmbeddedStore, Error, Expect, Op, Store, Transaction};
 
-const DIRECTORY: &str = "PIECEWORK_STORE_KILL_TEST_DIRECTORY";
+const DIRECTORY_ENV: &str = "PIECEWORK_STORE_KILL_TEST_DIRECTORY";
 const ROUNDS: u64 = 15;
 const WRITERS: u64 = 8;
 
@@ -22,7 +23,7 @@ fn put(key: String, value: &str) -> Op {
 }
 
 fn main() {
-    match std::env::var(DIRECTORY) {
+    match std::env::var(DIRECTORY_ENV) {
         Ok(directory) => run_writer(&directory),
         Err(_) => piecework_harness::main(),
     }
@@ -61,23 +62,23 @@ fn run_writer(directory: &str) {
     });
 }
 
-struct Acknowledged {
+struct Ack {
     kind: String,
     name: String,
     revision: u64,
 }
 
-fn parse(line: &str) -> Option<Acknowledged> {
-    let words: Vec<&str> = line.split(' ').collect();
-    let ["ack", kind, name, revision, "."] = words[..] else {
+fn parse(line: &str) -> Option<Ack> {
+    let fields: Vec<&str> = line.split(' ').collect();
+    let ["ack", kind, name, revision, "."] = fields[..] else {
         return None;
     };
-    Some(Acknowledged { kind: kind.into(), name: name.into(), revision: revision.parse().unwrap() })
+    Some(Ack { kind: kind.into(), name: name.into(), revision: revision.parse().unwrap() })
 }
 
 /// Starts a writer, kills it after `kill_after` acknowledgements, and returns all it had acknowledged.
-fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Acknowledged> {
-    let mut child = Command::new(std::env::current_exe().unwrap()).env(DIRECTORY, directory).stdout(Stdio::piped()).spawn().unwrap();
+fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Ack> {
+    let mut child = Command::new(std::env::current_exe().unwrap()).env(DIRECTORY_ENV, directory).stdout(Stdio::piped()).spawn().unwrap();
     let mut acknowledged = Vec::new();
     let mut killed = false;
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
@@ -88,33 +89,33 @@ fn write_and_kill(directory: &Path, kill_after: u64) -> Vec<Acknowledged> {
         }
     }
     assert!(!child.wait().unwrap().success());
-    assert!(killed, "the writer ended before it was killed");
+    assert!(killed, "the writer exited before it was killed");
     acknowledged
 }
 
 #[host_test]
 async fn no_acknowledged_write_is_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let mut all: Vec<Acknowledged> = Vec::new();
-    let mut newest_shown = 1;
+    let mut acks: Vec<Ack> = Vec::new();
+    let mut newest_acked = 1;
     let mut seed: u64 = 0x5eed;
     for round in 0..ROUNDS {
-        // A small linear congruence spreads the moments of the kill; the kernel's scheduling adds the rest.
+        // A linear congruential generator varies the kill point, and kernel scheduling adds jitter.
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        all.extend(write_and_kill(directory.path(), 1 + (seed >> 33) % 200));
-        let shown_before = newest_shown;
-        newest_shown = all.iter().map(|ack| ack.revision).max().unwrap();
-        assert!(newest_shown > shown_before);
+        acks.extend(write_and_kill(directory.path(), 1 + (seed >> 33) % 200));
+        let previous_acked = newest_acked;
+        newest_acked = acks.iter().map(|ack| ack.revision).max().unwrap();
+        assert!(newest_acked > previous_acked);
 
         let store = EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).unwrap();
         let revision = store.revision().await.unwrap();
-        assert!(revision >= newest_shown, "round {round}: resumed at {revision}, shown was {newest_shown}");
-        let mut revisions: Vec<u64> = all.iter().map(|ack| ack.revision).collect();
+        assert!(revision >= newest_acked, "round {round}: resumed at {revision}, but acknowledged {newest_acked}");
+        let mut revisions: Vec<u64> = acks.iter().map(|ack| ack.revision).collect();
         revisions.sort_unstable();
         let count = revisions.len();
         revisions.dedup();
-        assert_eq!(revisions.len(), count, "a revision was given out twice");
-        for ack in &all {
+        assert_eq!(revisions.len(), count, "a revision was reused");
+        for ack in &acks {
             for side in ["left", "right"] {
                 let key = format!("{}/{}/{side}", ack.kind, ack.name);
                 match store.get(&key).await.unwrap().0 {
@@ -124,18 +125,18 @@ async fn no_acknowledged_write_is_lost() {
             }
         }
         let page = store.list("", None, 0, None).await.unwrap();
-        assert_eq!(page.entries.len() % 2, 0, "half a transaction");
+        assert_eq!(page.entries.len() % 2, 0, "torn transaction");
         for pair in page.entries.chunks(2) {
             assert_eq!(pair[0].mod_revision, pair[1].mod_revision);
         }
-        // Whoever saw the newest revision either follows from there or is told to list again; nobody is served a hole.
-        match store.watch("", newest_shown).await {
+        // A client at the last acknowledged revision either resumes or must relist.
+        match store.watch("", newest_acked).await {
             Ok(_) | Err(Error::Compacted { .. }) => {}
             Err(other) => panic!("{other}"),
         }
-        newest_shown = revision;
+        newest_acked = revision;
     }
-    let strict = all.iter().filter(|ack| ack.kind == "strict").count();
-    println!("{ROUNDS} kills, {strict} strict and {} relaxed writes acknowledged", all.len() - strict);
+    let strict = acks.iter().filter(|ack| ack.kind == "strict").count();
+    println!("{ROUNDS} kills, {strict} strict and {} relaxed writes acknowledged", acks.len() - strict);
     assert!(strict as u64 >= ROUNDS);
 }

@@ -1,6 +1,6 @@
-//! The side that asked: a remote command (exec, attach) or a connection to a port, over SPDY, which can say that the input has ended.
+//! The client side of exec, attach and port forwarding.
 //!
-//! In: an upgraded socket, the streams that are wanted. Out: their other ends. Never: more than one command or port on a connection.
+//! It uses SPDY, which can signal the end of stdin. Each connection carries one command or port.
 
 use bytes::{Bytes, BytesMut};
 use serde_json::json;
@@ -8,127 +8,134 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, split};
 
 use crate::error::ExitError;
 use crate::{
-    Socket, Streams, TerminalSize,
+    Socket, StreamOptions, TerminalSize,
     limits::{CLOSE_GRACE, READ_BYTES, TUNNEL_BYTES},
-    outcome::exit_code,
+    outcome::parse_exit_code,
     spdy::{self, Headers, SpdyStream},
-    stream::{Connection, Gone, Incoming, Outgoing},
+    stream::{Connection, ConnectionClosed, Incoming, Outgoing},
 };
 
-/// Most bytes of a last word that are kept; the rest says nothing new.
-const LAST_WORD_BYTES: usize = 64 * 1024;
+/// The size at which the final status message is truncated.
+const MAX_STATUS_BYTES: usize = 64 * 1024;
 
-/// The ends of a remote command's streams, seen from the side that asked for it.
+/// The client's streams of a remote command.
 #[derive(Debug)]
-pub struct Call {
+pub struct CommandClient {
     pub stdin: Option<Outgoing>,
     pub stdout: Option<Incoming>,
     pub stderr: Option<Incoming>,
-    pub sizes: Option<Sizes>,
-    pub end: End,
+    pub resize: Option<ResizeSender>,
+    pub exit: ExitHandle,
 }
 
-/// Where the caller's terminal tells its size.
+/// Sends terminal size changes to the server.
 #[derive(Debug)]
-pub struct Sizes(Outgoing);
+pub struct ResizeSender(Outgoing);
 
-impl Sizes {
+impl ResizeSender {
+    /// Sends a new terminal size.
+    ///
     /// # Errors
-    /// When the connection has ended.
-    pub async fn send(&self, size: TerminalSize) -> Result<(), Gone> {
+    ///
+    /// Fails if the connection is closed.
+    pub async fn send(&self, size: TerminalSize) -> Result<(), ConnectionClosed> {
         self.0.send(Bytes::from(json!({"Width": size.width, "Height": size.height}).to_string())).await
     }
 }
 
-/// How the command ends, and the connection, which ends when this is dropped.
+/// Receives the command's exit status. Dropping it closes the connection.
 #[derive(Debug)]
-pub struct End {
-    last_word: Incoming,
+pub struct ExitHandle {
+    status_stream: Incoming,
     _connection: Connection,
 }
 
-impl End {
+impl ExitHandle {
     /// Waits for the command's exit code.
     ///
     /// # Errors
-    /// What the other side says when the command could not be run.
+    ///
+    /// Returns [`ExitError`] if the server reports a failure without an exit code, or sends no
+    /// valid status.
     pub async fn exit_code(&mut self) -> Result<i32, ExitError> {
-        let mut word = Vec::new();
-        while let Some(bytes) = self.last_word.recv().await {
-            if word.len() < LAST_WORD_BYTES {
-                word.extend_from_slice(&bytes);
+        let mut status = Vec::new();
+        while let Some(bytes) = self.status_stream.recv().await {
+            if status.len() < MAX_STATUS_BYTES {
+                status.extend_from_slice(&bytes);
             }
         }
-        exit_code(&word)
+        parse_exit_code(&status)
     }
 }
 
-impl Call {
-    /// Opens the streams on a connection that has agreed to `v4.channel.k8s.io` over SPDY/3.1.
-    pub async fn open(socket: impl Socket, wanted: Streams) -> Self {
+impl CommandClient {
+    /// Opens the streams on a connection that has negotiated `v4.channel.k8s.io` over SPDY/3.1.
+    pub async fn open(socket: impl Socket, requested: StreamOptions) -> Self {
         let names = [
             (true, "error"),
-            (wanted.stdin, "stdin"),
-            (wanted.stdout, "stdout"),
-            (wanted.stderr && !wanted.tty, "stderr"),
-            (wanted.tty, "resize"),
+            (requested.stdin, "stdin"),
+            (requested.stdout, "stdout"),
+            (requested.stderr && !requested.tty, "stderr"),
+            (requested.tty, "resize"),
         ];
-        let names: Vec<&str> = names.into_iter().filter(|(wanted, _)| *wanted).map(|(_, name)| name).collect();
+        let names: Vec<&str> = names.into_iter().filter(|(requested, _)| *requested).map(|(_, name)| name).collect();
         let headers = names.iter().map(|name| Headers(vec![("streamtype".into(), (*name).into())])).collect();
-        let (connection, streams) = spdy::call(socket, headers).await;
+        let (connection, streams) = spdy::connect(socket, headers).await;
         let mut streams: Vec<(&str, SpdyStream)> = names.into_iter().zip(streams).collect();
         let mut take = |name: &str| {
-            let index = streams.iter().position(|(known, _)| *known == name)?;
+            let index = streams.iter().position(|(stream_name, _)| *stream_name == name)?;
             Some(streams.swap_remove(index).1)
         };
-        // Never missing: it is always asked for.
-        let last_word = take("error").map_or_else(|| tokio::sync::mpsc::channel(1).1, |stream| stream.incoming);
-        Call {
+        // The error stream is always requested.
+        let status_stream = take("error").map_or_else(|| tokio::sync::mpsc::channel(1).1, |stream| stream.incoming);
+        CommandClient {
             stdin: take("stdin").map(|stream| stream.outgoing),
             stdout: take("stdout").map(|stream| stream.incoming),
             stderr: take("stderr").map(|stream| stream.incoming),
-            sizes: take("resize").map(|stream| Sizes(stream.outgoing)),
-            end: End { last_word, _connection: connection },
+            resize: take("resize").map(|stream| ResizeSender(stream.outgoing)),
+            exit: ExitHandle { status_stream, _connection: connection },
         }
     }
 }
 
-/// A connection to a port on one that has agreed to forward ports over SPDY/3.1, and where the other side says why there is none.
+/// Connects to `port` over a socket that has negotiated SPDY/3.1 port forwarding. Returns the data
+/// stream and the stream of error messages.
 pub async fn connect_port(socket: impl Socket, port: u16) -> (DuplexStream, Incoming) {
     let headers =
         |kind: &str| Headers(vec![("streamtype".into(), kind.into()), ("port".into(), port.to_string()), ("requestid".into(), "0".into())]);
-    let (connection, streams) = spdy::call(socket, vec![headers("error"), headers("data")]).await;
+    let (connection, streams) = spdy::connect(socket, vec![headers("error"), headers("data")]).await;
     let [error, data] = <[SpdyStream; 2]>::try_from(streams).expect("a stream for each header block");
-    let (near, far) = tokio::io::duplex(TUNNEL_BYTES);
+    let (local, remote) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {
         let _connection = connection;
-        let (mut read, mut write) = split(far);
-        let (to, mut from) = (data.outgoing, data.incoming);
-        let up = async {
+        let (mut read, mut write) = split(remote);
+        let (outgoing, mut incoming) = (data.outgoing, data.incoming);
+        let upload = async {
             let mut buffer = BytesMut::new();
             buffer.reserve(READ_BYTES);
-            while read.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) && to.send(buffer.split().freeze()).await.is_ok() {
+            while read.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) && outgoing.send(buffer.split().freeze()).await.is_ok() {
                 buffer.reserve(READ_BYTES);
             }
-            to.end().await;
+            outgoing.end().await;
         };
-        let down = async {
-            while let Some(bytes) = from.recv().await {
+        let download = async {
+            while let Some(bytes) = incoming.recv().await {
                 if write.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
             let _ = write.shutdown().await;
         };
-        let mut down = std::pin::pin!(down);
+        let mut download = std::pin::pin!(download);
         tokio::select! {
             biased;
-            () = &mut down => {}
-            // What has an end has mostly been dropped; who only says so hears the rest of the answer.
-            () = up => drop(tokio::time::timeout(CLOSE_GRACE, down).await),
+            () = &mut download => {}
+            // EOF usually means that the local end was dropped, but after a half-close it still
+            // expects the rest of the response.
+            () = upload => drop(tokio::time::timeout(CLOSE_GRACE, download).await),
         }
     });
-    (near, error.incoming)
+    (local, error.incoming)
 }
 
 #[cfg(test)]
@@ -138,10 +145,10 @@ mod tests {
     use crate::{Outcome, PortForward, Protocol, RemoteCommand};
 
     #[tokio::test]
-    async fn a_port_and_its_server() {
-        let (here, there) = tokio::io::duplex(1000);
+    async fn port_forward_round_trip() {
+        let (client_socket, server_socket) = tokio::io::duplex(1000);
         let server = tokio::spawn(async move {
-            let mut forward = PortForward::open(there, Protocol::SpdyPorts, &[]).await.unwrap();
+            let mut forward = PortForward::open(server_socket, Protocol::SpdyPorts, &[]).await.unwrap();
             let mut connection = forward.connections.recv().await.unwrap();
             assert_eq!(connection.port, 8080);
             while let Some(bytes) = connection.incoming.recv().await {
@@ -151,26 +158,26 @@ mod tests {
             connection.outgoing.end().await;
             connection.error.send("no more".into()).await.unwrap();
             connection.error.end().await;
-            // Until the caller has gone.
-            forward.connection.gone().await;
+            // Wait for the client to disconnect.
+            forward.connection.closed().await;
         });
-        let (mut socket, mut error) = connect_port(here, 8080).await;
+        let (mut socket, mut error) = connect_port(client_socket, 8080).await;
         socket.write_all(b"words ").await.unwrap();
         socket.shutdown().await.unwrap();
-        let mut said = String::new();
-        socket.read_to_string(&mut said).await.unwrap();
-        assert_eq!(said, "words over");
+        let mut output = String::new();
+        socket.read_to_string(&mut output).await.unwrap();
+        assert_eq!(output, "words over");
         assert_eq!(error.recv().await.as_deref(), Some(&b"no more"[..]));
         server.await.unwrap();
     }
 
     #[tokio::test]
-    async fn a_call_and_its_server() {
+    async fn remote_command_round_trip() {
         for tty in [false, true] {
-            let (here, there) = tokio::io::duplex(1000);
-            let wanted = Streams { stdin: true, stdout: true, stderr: true, tty };
+            let (client_socket, server_socket) = tokio::io::duplex(1000);
+            let requested = StreamOptions { stdin: true, stdout: true, stderr: true, tty };
             let server = tokio::spawn(async move {
-                let mut command = RemoteCommand::open(there, Protocol::SpdyCommand, wanted).await.unwrap();
+                let mut command = RemoteCommand::open(server_socket, Protocol::SpdyCommand, requested).await.unwrap();
                 if let Some(resize) = &mut command.resize {
                     assert_eq!(resize.next().await, Some(TerminalSize { width: 100, height: 30 }));
                 }
@@ -182,23 +189,23 @@ mod tests {
                 }
                 stdout.send("over".into()).await.unwrap();
                 drop((stdin, command.resize));
-                command.last_word.say(&Outcome::Exited { code: 7, command: vec!["x".into()] }).await;
+                command.status.finish(&Outcome::Exited { code: 7, command: vec!["x".into()] }).await;
             });
-            let mut call = Call::open(here, wanted).await;
-            assert_eq!((call.sizes.is_some(), call.stderr.is_none()), (tty, tty));
-            if let Some(sizes) = &call.sizes {
-                sizes.send(TerminalSize { width: 100, height: 30 }).await.unwrap();
+            let mut client = CommandClient::open(client_socket, requested).await;
+            assert_eq!((client.resize.is_some(), client.stderr.is_none()), (tty, tty));
+            if let Some(resize) = &client.resize {
+                resize.send(TerminalSize { width: 100, height: 30 }).await.unwrap();
             }
-            let (stdin, mut stdout) = (call.stdin.take().unwrap(), call.stdout.take().unwrap());
+            let (stdin, mut stdout) = (client.stdin.take().unwrap(), client.stdout.take().unwrap());
             stdin.send("words ".into()).await.unwrap();
             stdin.end().await;
-            let mut said = Vec::new();
+            let mut output = Vec::new();
             while let Some(bytes) = stdout.recv().await {
-                said.extend_from_slice(&bytes);
+                output.extend_from_slice(&bytes);
             }
-            assert_eq!(said, b"words over");
-            assert_eq!(call.end.exit_code().await, Ok(7));
-            drop(call);
+            assert_eq!(output, b"words over");
+            assert_eq!(client.exit.exit_code().await, Ok(7));
+            drop(client);
             server.await.unwrap();
         }
     }

@@ -1,6 +1,4 @@
-//! A remote command as its server sees it: exec and attach, over either protocol (spec/api.md 4.7).
-//!
-//! In: an upgraded socket, the protocol, the streams that the request asked for. Out: their ends. Never: more streams than were asked for.
+//! The server side of exec and attach, over WebSocket or SPDY (spec/api.md 4.7).
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -10,23 +8,23 @@ use crate::error::OpenError;
 use crate::{
     Protocol, Socket,
     limits::{MAX_CONTROL_FRAME_BYTES, STREAM_CREATION_TIMEOUT},
-    negotiation::Messages,
+    negotiation::MessageFormat,
     outcome::Outcome,
     spdy::{self, SpdyStream},
     stream::{Connection, Incoming, Outgoing},
     websocket,
 };
 
-/// Channels of a WebSocket.
+/// WebSocket channel numbers.
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
 const STDERR: u8 = 2;
 const ERROR: u8 = 3;
 const RESIZE: u8 = 4;
 
-/// The streams that a request asked for. With a terminal there is no stderr.
+/// The streams requested by the client. A TTY has no separate stderr.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Streams {
+pub struct StreamOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
@@ -43,18 +41,18 @@ pub struct TerminalSize {
     pub height: u16,
 }
 
-/// Terminal sizes as they come.
+/// Receives the client's terminal size changes.
 #[derive(Debug)]
-pub struct Resizes {
+pub struct ResizeReceiver {
     incoming: Incoming,
     pending: Vec<u8>,
 }
 
-impl Resizes {
-    /// `None` after the end, or after something that is no size.
+impl ResizeReceiver {
+    /// Returns the next size, or `None` at the end of the stream or on malformed input.
     pub async fn next(&mut self) -> Option<TerminalSize> {
         loop {
-            match first_size(&mut self.pending) {
+            match take_size(&mut self.pending) {
                 Ok(Some(size)) => return Some(size),
                 Ok(None) => self.pending.extend_from_slice(&self.incoming.recv().await?),
                 Err(()) => return None,
@@ -63,8 +61,9 @@ impl Resizes {
     }
 }
 
-/// Takes the first size out of a row of JSON objects; `None` while it is not whole.
-fn first_size(pending: &mut Vec<u8>) -> Result<Option<TerminalSize>, ()> {
+/// Removes the first size from a buffer of concatenated JSON objects. Returns `None` if it is
+/// incomplete.
+fn take_size(pending: &mut Vec<u8>) -> Result<Option<TerminalSize>, ()> {
     let mut sizes = serde_json::Deserializer::from_slice(pending).into_iter::<TerminalSize>();
     match sizes.next() {
         Some(Ok(size)) => {
@@ -78,36 +77,37 @@ fn first_size(pending: &mut Vec<u8>) -> Result<Option<TerminalSize>, ()> {
     }
 }
 
-/// The ends of a remote command's streams.
+/// The server's streams of a remote command.
 #[derive(Debug)]
 pub struct RemoteCommand {
     pub stdin: Option<Incoming>,
     pub stdout: Option<Outgoing>,
     pub stderr: Option<Outgoing>,
-    pub resize: Option<Resizes>,
-    pub last_word: LastWord,
+    pub resize: Option<ResizeReceiver>,
+    pub status: StatusSender,
 }
 
-/// The error stream, on which nothing is said before the end, and the connection itself.
+/// Owns the connection and sends the command's final status on the error stream.
 #[derive(Debug)]
-pub struct LastWord {
+pub struct StatusSender {
     error: Outgoing,
-    /// In words only.
-    plain: bool,
+    /// Send a plain message instead of a JSON `Status`.
+    plain_text: bool,
     connection: Connection,
 }
 
-impl LastWord {
-    /// Resolves when the client has left.
-    pub fn gone(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.connection.gone()
+impl StatusSender {
+    /// Resolves when the client disconnects.
+    pub fn disconnected(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.connection.closed()
     }
 
-    /// Says how the command ended, after all output was sent and all `Incoming` were dropped, and closes the connection.
-    pub async fn say(self, outcome: &Outcome) {
-        let word = if self.plain { outcome.text() } else { outcome.status() };
-        if !word.is_empty() {
-            let _ = self.error.send(Bytes::from(word)).await;
+    /// Sends the outcome and closes the connection. Send all output and drop every [`Incoming`]
+    /// first.
+    pub async fn finish(self, outcome: &Outcome) {
+        let payload = if self.plain_text { outcome.to_plain_text() } else { outcome.to_status_json() };
+        if !payload.is_empty() {
+            let _ = self.error.send(Bytes::from(payload)).await;
         }
         self.error.end().await;
         self.connection.close().await;
@@ -115,14 +115,16 @@ impl LastWord {
 }
 
 impl RemoteCommand {
-    /// Takes over an upgraded connection. With SPDY the client has to open its streams first.
+    /// Takes over an upgraded connection. With SPDY, waits for the client to open its streams.
     ///
     /// # Errors
-    /// Fails if it does not, or the protocol is one for ports.
-    pub async fn open(socket: impl Socket, protocol: Protocol, wanted: Streams) -> Result<Self, OpenError> {
+    ///
+    /// Returns [`OpenError`] if the client does not open valid streams in time, or if `protocol` is
+    /// for port forwarding.
+    pub async fn open(socket: impl Socket, protocol: Protocol, requested: StreamOptions) -> Result<Self, OpenError> {
         match protocol {
-            Protocol::WebSocketCommand(form) => Ok(Self::over_websocket(socket, form, wanted)),
-            Protocol::SpdyCommand => match tokio::time::timeout(STREAM_CREATION_TIMEOUT, Self::over_spdy(socket, wanted)).await {
+            Protocol::WebSocketCommand(format) => Ok(Self::over_websocket(socket, format, requested)),
+            Protocol::SpdyCommand => match tokio::time::timeout(STREAM_CREATION_TIMEOUT, Self::over_spdy(socket, requested)).await {
                 Ok(command) => command,
                 Err(_) => Err(OpenError::Timeout),
             },
@@ -130,49 +132,50 @@ impl RemoteCommand {
         }
     }
 
-    fn over_websocket(socket: impl Socket, form: Messages, wanted: Streams) -> Self {
+    fn over_websocket(socket: impl Socket, format: MessageFormat, requested: StreamOptions) -> Self {
         let readable: Vec<u8> =
-            [(wanted.stdin, STDIN), (wanted.tty, RESIZE)].iter().filter(|(wanted, _)| *wanted).map(|(_, it)| *it).collect();
-        let mut channels = websocket::serve(socket, &readable, form, Some(ERROR));
+            [(requested.stdin, STDIN), (requested.tty, RESIZE)].iter().filter(|(requested, _)| *requested).map(|(_, channel)| *channel).collect();
+        let mut channels = websocket::serve(socket, &readable, format, Some(ERROR));
         let outgoing = |channel: u8| Outgoing::new(u32::from(channel), channels.wire.clone());
         RemoteCommand {
-            stdout: wanted.stdout.then(|| outgoing(STDOUT)),
-            stderr: (wanted.stderr && !wanted.tty).then(|| outgoing(STDERR)),
-            last_word: LastWord { error: outgoing(ERROR), plain: form.plain_end, connection: channels.connection },
+            stdout: requested.stdout.then(|| outgoing(STDOUT)),
+            stderr: (requested.stderr && !requested.tty).then(|| outgoing(STDERR)),
+            status: StatusSender { error: outgoing(ERROR), plain_text: format.plain_status, connection: channels.connection },
             stdin: channels.incoming.remove(&STDIN),
-            resize: channels.incoming.remove(&RESIZE).map(Resizes::of),
+            resize: channels.incoming.remove(&RESIZE).map(ResizeReceiver::new),
         }
     }
 
-    async fn over_spdy(socket: impl Socket, wanted: Streams) -> Result<Self, OpenError> {
+    async fn over_spdy(socket: impl Socket, requested: StreamOptions) -> Result<Self, OpenError> {
         let (connection, mut opened) = spdy::serve(socket);
-        let mut found: [Option<SpdyStream>; 5] = Default::default();
-        let expected = [true, wanted.stdin, wanted.stdout, wanted.stderr && !wanted.tty, wanted.tty];
+        let mut streams: [Option<SpdyStream>; 5] = Default::default();
+        let expected = [true, requested.stdin, requested.stdout, requested.stderr && !requested.tty, requested.tty];
         let names = ["error", "stdin", "stdout", "stderr", "resize"];
-        // They are only counted, as by the kubelet: programs in Go say `tty` for the query and for the streams, and often differently.
+        // Like the kubelet, check only the number of streams. Go clients set `tty` separately for
+        // the query and the streams, often inconsistently.
         for _ in expected.into_iter().filter(|expected| *expected) {
             let Some(stream) = opened.recv().await else { return Err(OpenError::Disconnected) };
             let name = stream.headers.get("streamtype").unwrap_or_default();
-            match names.iter().position(|known| *known == name) {
-                Some(index) if found[index].is_none() => found[index] = Some(stream),
+            match names.iter().position(|candidate| *candidate == name) {
+                Some(index) if streams[index].is_none() => streams[index] = Some(stream),
                 _ => return Err(OpenError::UnexpectedStream(name.to_owned())),
             }
         }
-        let [error, stdin, stdout, stderr, resize] = found;
+        let [error, stdin, stdout, stderr, resize] = streams;
         let Some(error) = error else { return Err(OpenError::MissingErrorStream) };
         Ok(RemoteCommand {
             stdin: stdin.map(|stream| stream.incoming),
             stdout: stdout.map(|stream| stream.outgoing),
             stderr: stderr.map(|stream| stream.outgoing),
-            resize: resize.map(|stream| Resizes::of(stream.incoming)),
-            last_word: LastWord { error: error.outgoing, plain: false, connection },
+            resize: resize.map(|stream| ResizeReceiver::new(stream.incoming)),
+            status: StatusSender { error: error.outgoing, plain_text: false, connection },
         })
     }
 }
 
-impl Resizes {
-    fn of(incoming: mpsc::Receiver<Bytes>) -> Self {
-        Resizes { incoming, pending: Vec::new() }
+impl ResizeReceiver {
+    fn new(incoming: mpsc::Receiver<Bytes>) -> Self {
+        ResizeReceiver { incoming, pending: Vec::new() }
     }
 }
 
@@ -181,15 +184,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_in_a_row() {
+    fn parses_concatenated_sizes() {
         let mut pending = b"{\"Width\":80,\"Height\":24}\n{\"Width\":1".to_vec();
-        assert_eq!(first_size(&mut pending), Ok(Some(TerminalSize { width: 80, height: 24 })));
-        assert_eq!(first_size(&mut pending), Ok(None));
+        assert_eq!(take_size(&mut pending), Ok(Some(TerminalSize { width: 80, height: 24 })));
+        assert_eq!(take_size(&mut pending), Ok(None));
         pending.extend_from_slice(b"00,\"Height\":50}");
-        assert_eq!(first_size(&mut pending), Ok(Some(TerminalSize { width: 100, height: 50 })));
-        assert_eq!(first_size(&mut pending), Ok(None));
-        for wrong in ["7", "{\"Width\":-1}", "garbage"] {
-            assert_eq!(first_size(&mut wrong.as_bytes().to_vec()), Err(()), "{wrong}");
+        assert_eq!(take_size(&mut pending), Ok(Some(TerminalSize { width: 100, height: 50 })));
+        assert_eq!(take_size(&mut pending), Ok(None));
+        for invalid in ["7", "{\"Width\":-1}", "garbage"] {
+            assert_eq!(take_size(&mut invalid.as_bytes().to_vec()), Err(()), "{invalid}");
         }
     }
 }

@@ -7,19 +7,19 @@ use crate::negotiation::Protocol;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
     /// The protocol was negotiated for port forwarding.
-    #[error("{0:?} does not carry a command")]
+    #[error("{0:?} is not an exec or attach protocol")]
     NotACommandProtocol(Protocol),
     /// The protocol was negotiated for exec or attach.
-    #[error("{0:?} does not carry ports")]
+    #[error("{0:?} is not a port-forward protocol")]
     NotAPortProtocol(Protocol),
     /// The client took longer than [`STREAM_CREATION_TIMEOUT`].
     #[error("the client did not open its streams within {} s", STREAM_CREATION_TIMEOUT.as_secs())]
     Timeout,
     /// The client closed the connection during setup.
-    #[error("the client left before it opened its streams")]
+    #[error("the client disconnected before opening its streams")]
     Disconnected,
     /// A stream has an unknown or duplicate type.
-    #[error("the client opened a stream {0:?} that is unknown, or open already")]
+    #[error("the client opened an unknown or duplicate stream {0:?}")]
     UnexpectedStream(String),
     /// The client did not open the stream that carries the exit status.
     #[error("no error stream")]
@@ -39,7 +39,7 @@ pub enum OpenError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExitError {
     /// The connection closed before a status arrived.
-    #[error("the connection ended before the command did")]
+    #[error("the connection closed before the command finished")]
     Disconnected,
     /// The server reported a failure with this message.
     #[error("{0}")]

@@ -37,15 +37,15 @@ pub mod spdy;
 pub mod stream;
 pub mod websocket;
 
-pub use client::{Call, connect_port};
-pub use command::{LastWord, RemoteCommand, Resizes, Streams, TerminalSize};
+pub use client::{CommandClient, connect_port};
+pub use command::{StatusSender, RemoteCommand, ResizeReceiver, StreamOptions, TerminalSize};
 pub use error::{ExitError, OpenError};
-pub use negotiation::{Agreed, Messages, Protocol, Purpose, Refusal, negotiate};
+pub use negotiation::{Negotiated, MessageFormat, Protocol, Purpose, NegotiationError, negotiate};
 pub use outcome::Outcome;
 pub use port_forward::{PortConnection, PortForward};
 pub use stream::{Connection, Incoming, Outgoing};
 pub use websocket::{copy_frames, send_bytes, send_lines};
 
-/// What a connection has to be: both directions, movable into a task.
+/// A bidirectional byte stream that can be moved into a task.
 pub trait Socket: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static {}
 impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin + 'static> Socket for T {}

@@ -1,60 +1,61 @@
-//! The last word of a remote command: a `metav1.Status` on the error stream (spec/api.md 4.7).
-//!
-//! In: how the command ended. Out: the JSON that clients take exit codes from, and the reverse. Never: I/O.
+//! Encodes and parses the final status of a remote command, a `metav1.Status` on the error stream
+//! (spec/api.md 4.7).
 
 use serde_json::Value;
 
 use crate::error::ExitError;
 
-/// How a remote command ended.
+/// The result of a remote command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It ran and ended with this code; an attached container counts as 0.
+    /// The command exited with this code. Attach always reports 0.
     Exited { code: i32, command: Vec<String> },
-    /// It could not be run, or its end is not known.
+    /// The command could not be started, or its result is unknown.
     Failed(String),
 }
 
 impl Outcome {
-    /// Content of the error stream, its fields in upstream's order.
-    pub fn status(&self) -> Vec<u8> {
+    /// Encodes the outcome as a `Status`, with the fields in upstream's order.
+    pub fn to_status_json(&self) -> Vec<u8> {
         let quoted = |text: &str| Value::from(text).to_string();
         let rest = match self {
             Outcome::Exited { code: 0, .. } => return br#"{"metadata":{},"status":"Success"}"#.to_vec(),
             Outcome::Exited { code, .. } => {
                 format!(r#""reason":"NonZeroExitCode","details":{{"causes":[{{"reason":"ExitCode","message":"{code}"}}]}}"#)
             }
-            Outcome::Failed(why) => {
-                format!(r#""reason":"InternalError","details":{{"causes":[{{"message":{}}}]}},"code":500"#, quoted(why))
+            Outcome::Failed(reason) => {
+                format!(r#""reason":"InternalError","details":{{"causes":[{{"message":{}}}]}},"code":500"#, quoted(reason))
             }
         };
         format!(r#"{{"metadata":{{}},"status":"Failure","message":{},{rest}}}"#, quoted(&self.message())).into_bytes()
     }
 
-    /// The same for protocols from before there was a Status.
-    pub fn text(&self) -> Vec<u8> {
+    /// Encodes the outcome for protocols before v4, which have no `Status`.
+    pub fn to_plain_text(&self) -> Vec<u8> {
         self.message().into_bytes()
     }
 
-    /// What went wrong; empty when nothing did.
+    /// Returns the error message, which is empty on success.
     fn message(&self) -> String {
         match self {
             Outcome::Exited { code: 0, .. } => String::new(),
             Outcome::Exited { code, command } => {
                 format!("command terminated with non-zero exit code: error executing command [{}], exit code {code}", command.join(" "))
             }
-            Outcome::Failed(why) => format!("Internal error occurred: {why}"),
+            Outcome::Failed(reason) => format!("Internal error occurred: {reason}"),
         }
     }
 }
 
-/// The exit code that another server's last word tells.
+/// Extracts the exit code from the contents of an error stream.
 ///
 /// # Errors
-/// Its message, when the command could not be run; what is odd, when it is no last word.
-pub fn exit_code(last_word: &[u8]) -> Result<i32, ExitError> {
-    let Ok(status) = serde_json::from_slice::<Value>(last_word) else {
-        return Err(match last_word {
+///
+/// Returns [`ExitError::Disconnected`] if the stream was empty, and [`ExitError::Remote`] with the
+/// server's message if it has no exit code.
+pub fn parse_exit_code(payload: &[u8]) -> Result<i32, ExitError> {
+    let Ok(status) = serde_json::from_slice::<Value>(payload) else {
+        return Err(match payload {
             [] => ExitError::Disconnected,
             text => ExitError::Remote(String::from_utf8_lossy(text).into_owned()),
         });
@@ -63,9 +64,9 @@ pub fn exit_code(last_word: &[u8]) -> Result<i32, ExitError> {
         return Ok(0);
     }
     let causes = status["details"]["causes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let told = causes.iter().find(|cause| cause["reason"] == "ExitCode").and_then(|cause| cause["message"].as_str()?.parse().ok());
-    told.filter(|_| status["reason"] == "NonZeroExitCode")
-        .ok_or_else(|| ExitError::Remote(status["message"].as_str().unwrap_or("it failed without a message").to_owned()))
+    let code = causes.iter().find(|cause| cause["reason"] == "ExitCode").and_then(|cause| cause["message"].as_str()?.parse().ok());
+    code.filter(|_| status["reason"] == "NonZeroExitCode")
+        .ok_or_else(|| ExitError::Remote(status["message"].as_str().unwrap_or("the command failed without a message").to_owned()))
 }
 
 #[cfg(test)]
@@ -73,12 +74,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn statuses() {
-        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+    fn status_round_trips() {
+        let args = |args: &[&str]| args.iter().map(|arg| (*arg).to_owned()).collect();
         let cases = [
-            (Outcome::Exited { code: 0, command: words(&["x"]) }, r#"{"metadata":{},"status":"Success"}"#),
+            (Outcome::Exited { code: 0, command: args(&["x"]) }, r#"{"metadata":{},"status":"Success"}"#),
             (
-                Outcome::Exited { code: 3, command: words(&["sh", "-c", "exit 3"]) },
+                Outcome::Exited { code: 3, command: args(&["sh", "-c", "exit 3"]) },
                 concat!(
                     r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code: error executing command "#,
                     r#"[sh -c exit 3], exit code 3","reason":"NonZeroExitCode","details":{"causes":[{"reason":"ExitCode","message":"3"}]}}"#
@@ -93,14 +94,14 @@ mod tests {
             ),
         ];
         for (outcome, expected) in cases {
-            assert_eq!(String::from_utf8_lossy(&outcome.status()), expected);
-            let read = match &outcome {
+            assert_eq!(String::from_utf8_lossy(&outcome.to_status_json()), expected);
+            let expected_code = match &outcome {
                 Outcome::Exited { code, .. } => Ok(*code),
-                Outcome::Failed(why) => Err(ExitError::Remote(format!("Internal error occurred: {why}"))),
+                Outcome::Failed(reason) => Err(ExitError::Remote(format!("Internal error occurred: {reason}"))),
             };
-            assert_eq!(exit_code(expected.as_bytes()), read);
+            assert_eq!(parse_exit_code(expected.as_bytes()), expected_code);
         }
-        assert_eq!(exit_code(b"no such container"), Err(ExitError::Remote("no such container".into())));
-        assert!(exit_code(b"").is_err() && exit_code(b"{}").is_err());
+        assert_eq!(parse_exit_code(b"no such container"), Err(ExitError::Remote("no such container".into())));
+        assert!(parse_exit_code(b"").is_err() && parse_exit_code(b"{}").is_err());
     }
 }

@@ -1,6 +1,7 @@
-//! Forwarded connections to ports of a Pod, over either protocol (spec/api.md 4.7).
+//! The server side of port forwarding, over WebSocket or SPDY (spec/api.md 4.7).
 //!
-//! In: an upgraded socket and the protocol. Out: one pair of data and error streams for each connection. Never: connects to anything.
+//! Yields a data stream and an error stream for each forwarded connection. The caller connects them
+//! to the Pod.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +11,14 @@ use tokio::sync::{mpsc, oneshot};
 use crate::error::OpenError;
 use crate::{
     Protocol, Socket,
-    limits::{MAX_PORTS, MAX_SPDY_STREAMS, STREAM_CHUNKS_QUEUED},
-    negotiation::Messages,
+    limits::{MAX_PORTS, MAX_SPDY_STREAMS, STREAM_QUEUE_CAPACITY},
+    negotiation::MessageFormat,
     spdy::{self, SpdyStream},
     stream::{Connection, Incoming, Outgoing},
     websocket,
 };
 
-/// One connection that the client wants.
+/// A connection requested by the client.
 #[derive(Debug)]
 pub struct PortConnection {
     pub port: u16,
@@ -25,39 +26,41 @@ pub struct PortConnection {
     pub incoming: Incoming,
     /// To the client.
     pub outgoing: Outgoing,
-    /// Says why the connection could not be made, or broke.
+    /// Reports why the connection failed.
     pub error: Outgoing,
-    /// Resolves when the client has given up the connection.
+    /// Resolves when the client resets the connection.
     pub reset: oneshot::Receiver<()>,
 }
 
-/// A port-forward with the connections that come over it.
+/// A port-forward session and its incoming connections.
 #[derive(Debug)]
 pub struct PortForward {
     pub connection: Connection,
     pub connections: mpsc::Receiver<PortConnection>,
-    /// All connections are there from the beginning: when they have ended, so has the port-forward.
+    /// Whether all connections exist from the start, so that the session ends when they do.
     pub fixed: bool,
 }
 
 impl PortForward {
-    /// Takes over an upgraded connection. `ports`: those of the request, which only a plain WebSocket needs.
+    /// Takes over an upgraded connection. `ports` comes from the query and is used only for a plain
+    /// WebSocket.
     ///
     /// # Errors
-    /// Fails if the protocol is one for commands, or there are no ports or too many.
+    ///
+    /// Returns [`OpenError`] if `protocol` is for exec or attach, or if [`check_ports`] fails.
     pub async fn open(socket: impl Socket, protocol: Protocol, ports: &[u16]) -> Result<Self, OpenError> {
         match protocol {
-            Protocol::WebSocketPorts(form) => Self::over_websocket(socket, ports, form).await,
+            Protocol::WebSocketPorts(format) => Self::over_websocket(socket, ports, format).await,
             Protocol::SpdyPorts => Ok(Self::over_spdy(socket)),
             Protocol::TunnelledSpdyPorts => Ok(Self::over_spdy(websocket::tunnel(socket))),
             other => Err(OpenError::NotAPortProtocol(other)),
         }
     }
 
-    async fn over_websocket(socket: impl Socket, ports: &[u16], form: Messages) -> Result<Self, OpenError> {
+    async fn over_websocket(socket: impl Socket, ports: &[u16], format: MessageFormat) -> Result<Self, OpenError> {
         check_ports(ports)?;
         let data: Vec<u8> = (0..ports.len()).map(|index| (2 * index) as u8).collect();
-        let mut channels = websocket::serve(socket, &data, form, None);
+        let mut channels = websocket::serve(socket, &data, format, None);
         let (sender, connections) = mpsc::channel(ports.len());
         for (channel, port) in data.into_iter().zip(ports) {
             let (outgoing, error) =
@@ -67,11 +70,11 @@ impl PortForward {
             let _ = outgoing.send(first.clone()).await;
             let _ = error.send(first).await;
             let Some(incoming) = channels.incoming.remove(&channel) else { continue };
-            let (gone, reset) = oneshot::channel();
-            let ended = channels.connection.gone();
+            let (reset_sender, reset) = oneshot::channel();
+            let disconnected = channels.connection.closed();
             tokio::spawn(async move {
-                ended.await;
-                let _ = gone.send(());
+                disconnected.await;
+                let _ = reset_sender.send(());
             });
             let _ = sender.send(PortConnection { port: *port, incoming, outgoing, error, reset }).await;
         }
@@ -80,11 +83,11 @@ impl PortForward {
 
     fn over_spdy(socket: impl Socket) -> Self {
         let (connection, mut opened) = spdy::serve(socket);
-        let (sender, connections) = mpsc::channel(STREAM_CHUNKS_QUEUED);
+        let (sender, connections) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         tokio::spawn(async move {
-            let mut pairs = Pairs::default();
+            let mut pending = PendingStreams::default();
             while let Some(stream) = opened.recv().await {
-                if let Some(connection) = pairs.add(stream)
+                if let Some(connection) = pending.add(stream)
                     && sender.send(connection).await.is_err()
                 {
                     return;
@@ -95,10 +98,11 @@ impl PortForward {
     }
 }
 
-/// Are these ports that a request over a plain WebSocket may name?
+/// Validates the ports of a plain WebSocket request.
 ///
 /// # Errors
-/// What is wrong with them.
+///
+/// Returns [`OpenError`] if the list is empty, too long or contains port 0.
 pub fn check_ports(ports: &[u16]) -> Result<(), OpenError> {
     match ports.len() {
         0 => Err(OpenError::MissingPorts),
@@ -108,14 +112,14 @@ pub fn check_ports(ports: &[u16]) -> Result<(), OpenError> {
     }
 }
 
-/// Streams whose partner has not come yet, by request.
+/// Streams waiting for the other half of their pair, by request ID.
 #[derive(Debug, Default)]
-struct Pairs {
+struct PendingStreams {
     waiting: BTreeMap<String, SpdyStream>,
 }
 
-impl Pairs {
-    /// A stream of a request that is complete now makes a connection; a stream that makes no sense is dropped.
+impl PendingStreams {
+    /// Adds a stream, and returns a connection if it completes a pair. Invalid pairs are dropped.
     fn add(&mut self, stream: SpdyStream) -> Option<PortConnection> {
         let request = stream.headers.get("requestid").unwrap_or_default().to_owned();
         let Some(partner) = self.waiting.remove(&request) else {

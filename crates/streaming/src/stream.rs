@@ -1,7 +1,7 @@
-//! One connection with its streams, whatever protocol it speaks.
+//! Protocol-independent connections and streams.
 //!
-//! In: a reader and a writer task of a protocol. Out: `Incoming` and `Outgoing` ends of streams, and an orderly end.
-//! Never: an unbounded queue; a connection that outlives its `Connection`.
+//! Each protocol supplies a reader and a writer task, connected to the streams by bounded queues.
+//! Dropping the [`Connection`] aborts both.
 
 use bytes::Bytes;
 use tokio::{
@@ -10,92 +10,100 @@ use tokio::{
 };
 
 use crate::{
-    limits::{CLOSE_TIMEOUT, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
+    limits::{CLOSE_TIMEOUT, STREAM_QUEUE_CAPACITY, WRITE_QUEUE_CAPACITY},
     spdy::Headers,
 };
 
-/// What the peer sends on one stream; `None` after its end. Dropping it discards what still comes.
+/// The receiving half of a stream. Dropping it discards any further data.
 pub type Incoming = mpsc::Receiver<Bytes>;
 
-/// What goes to the peer, in order.
+/// A command for the writer task.
 #[derive(Debug)]
-pub(crate) enum ToPeer {
-    /// We open a stream (SPDY).
+pub(crate) enum WriteCommand {
+    /// Open a stream (SPDY).
     Open(u32, Headers),
-    /// A stream that the peer opened is accepted (SPDY).
+    /// Accept a stream opened by the peer (SPDY).
     Accept(u32),
-    /// It is not (SPDY).
-    Refuse(u32),
+    /// Reject a stream opened by the peer (SPDY).
+    Reject(u32),
     Data(u32, Bytes),
-    /// Nothing more comes on this stream.
+    /// Close the sending half of a stream.
     End(u32),
-    /// The connection lives.
+    /// Reply to a ping, or send a keepalive.
     PingReply(u32),
-    /// The last word.
+    /// Close the connection.
     Close,
 }
 
-/// Where bytes of one stream go to the peer.
+/// The sending half of a stream.
 #[derive(Debug, Clone)]
 pub struct Outgoing {
     stream: u32,
-    wire: mpsc::Sender<ToPeer>,
+    wire: mpsc::Sender<WriteCommand>,
 }
 
-/// The connection has ended.
+/// The error returned when sending on a closed connection.
 #[derive(Debug, thiserror::Error)]
-#[error("the connection has ended")]
-pub struct Gone;
+#[error("the connection is closed")]
+pub struct ConnectionClosed;
 
 impl Outgoing {
-    pub(crate) fn new(stream: u32, wire: mpsc::Sender<ToPeer>) -> Self {
+    pub(crate) fn new(stream: u32, wire: mpsc::Sender<WriteCommand>) -> Self {
         Outgoing { stream, wire }
     }
 
-    /// Waits while the peer does not take what was sent before.
-    pub async fn send(&self, bytes: Bytes) -> Result<(), Gone> {
-        self.wire.send(ToPeer::Data(self.stream, bytes)).await.map_err(|_| Gone)
+    /// Queues data for the peer, waiting while the queue is full.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConnectionClosed`] if the connection is closed.
+    pub async fn send(&self, bytes: Bytes) -> Result<(), ConnectionClosed> {
+        self.wire.send(WriteCommand::Data(self.stream, bytes)).await.map_err(|_| ConnectionClosed)
     }
 
-    /// Nothing more comes on this stream.
+    /// Closes the sending half of the stream.
     pub async fn end(&self) {
-        let _ = self.wire.send(ToPeer::End(self.stream)).await;
+        let _ = self.wire.send(WriteCommand::End(self.stream)).await;
     }
 }
 
 /// A live connection. Dropping it drops the socket.
 #[derive(Debug)]
 pub struct Connection {
-    wire: mpsc::Sender<ToPeer>,
+    wire: mpsc::Sender<WriteCommand>,
     reader: JoinHandle<()>,
     writer: JoinHandle<()>,
-    gone: watch::Receiver<bool>,
+    closed: watch::Receiver<bool>,
 }
 
 impl Connection {
-    /// `gone` becomes true when nothing more can be read, or written: the reader may be waiting for a stream whose queue is full.
-    pub(crate) fn new(wire: mpsc::Sender<ToPeer>, reader: JoinHandle<()>, writer: JoinHandle<()>, gone: watch::Receiver<bool>) -> Self {
-        Connection { wire, reader, writer, gone }
+    /// `closed` must be set when either reading or writing ends, because the reader may be blocked
+    /// on a full stream queue.
+    pub(crate) fn new(wire: mpsc::Sender<WriteCommand>, reader: JoinHandle<()>, writer: JoinHandle<()>, closed: watch::Receiver<bool>) -> Self {
+        Connection { wire, reader, writer, closed }
     }
 
-    /// Resolves when the peer has closed the connection, or it broke.
-    pub fn gone(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut gone = self.gone.clone();
+    /// Resolves when the peer closes the connection or it fails.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut closed = self.closed.clone();
         // An error means that the connection was dropped.
         async move {
-            let _ = gone.wait_for(|gone| *gone).await;
+            let _ = closed.wait_for(|closed| *closed).await;
         }
     }
 
-    /// Sends what is queued and the last word, then waits until the peer has read it: a socket closed while unread bytes of the peer lie in
-    /// it would be reset, and the peer might lose the end. Drop all `Incoming` before.
+    /// Flushes the queue, closes this side and waits for the peer to close. Drop every [`Incoming`]
+    /// first.
+    ///
+    /// Closing a socket with unread data would reset the connection, and the peer could lose the
+    /// end of the output.
     pub async fn close(mut self) {
-        let ended = async {
-            let _ = self.wire.send(ToPeer::Close).await;
+        let shutdown = async {
+            let _ = self.wire.send(WriteCommand::Close).await;
             let _ = (&mut self.writer).await;
             let _ = (&mut self.reader).await;
         };
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, ended).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, shutdown).await;
     }
 }
 
@@ -106,10 +114,10 @@ impl Drop for Connection {
     }
 }
 
-pub(crate) fn incoming() -> (mpsc::Sender<Bytes>, Incoming) {
-    mpsc::channel(STREAM_CHUNKS_QUEUED)
+pub(crate) fn incoming_channel() -> (mpsc::Sender<Bytes>, Incoming) {
+    mpsc::channel(STREAM_QUEUE_CAPACITY)
 }
 
-pub(crate) fn wire() -> (mpsc::Sender<ToPeer>, mpsc::Receiver<ToPeer>) {
-    mpsc::channel(WRITES_QUEUED)
+pub(crate) fn write_channel() -> (mpsc::Sender<WriteCommand>, mpsc::Receiver<WriteCommand>) {
+    mpsc::channel(WRITE_QUEUE_CAPACITY)
 }

@@ -1,6 +1,4 @@
-//! Whole sessions over memory: a client of each protocol against the server's side.
-//!
-//! In: the bytes that clients send. Out: the same streams whatever the protocol. Never: a socket, a clock that runs.
+//! End-to-end sessions for each protocol over in-memory sockets.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -8,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use piecework_streaming::{
-    Messages, Outcome, PortForward, Protocol, RemoteCommand, Streams, TerminalSize,
+    MessageFormat, Outcome, PortForward, Protocol, RemoteCommand, StreamOptions, TerminalSize,
     spdy::{Decoder, Encoder, Frame, Headers},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -17,11 +15,11 @@ use tokio_tungstenite::{
     tungstenite::{Message, protocol::Role},
 };
 
-const STREAMS: Streams = Streams { stdin: true, stdout: true, stderr: true, tty: false };
-const TERMINAL: Streams = Streams { stdin: true, stdout: true, stderr: false, tty: true };
+const STREAMS: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+const TERMINAL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: false, tty: true };
 
-/// A server that sends its input back, says how many sizes it got, and ends with 3.
-async fn serve(socket: DuplexStream, protocol: Protocol, streams: Streams) {
+/// Echoes stdin, prints the terminal size and exits with code 3.
+async fn serve(socket: DuplexStream, protocol: Protocol, streams: StreamOptions) {
     let mut client = RemoteCommand::open(socket, protocol, streams).await.unwrap();
     let stdout = client.stdout.take().unwrap();
     let mut size = TerminalSize { width: 0, height: 0 };
@@ -37,7 +35,7 @@ async fn serve(socket: DuplexStream, protocol: Protocol, streams: Streams) {
         stderr.send(Bytes::from_static(b"warning")).await.unwrap();
     }
     stdout.send(Bytes::from(format!("{}x{}", size.width, size.height))).await.unwrap();
-    client.last_word.say(&Outcome::Exited { code: 3, command: vec!["x".into()] }).await;
+    client.status.finish(&Outcome::Exited { code: 3, command: vec!["x".into()] }).await;
 }
 
 fn exit_code(status: &[u8]) -> String {
@@ -45,7 +43,7 @@ fn exit_code(status: &[u8]) -> String {
     status["details"]["causes"][0]["message"].as_str().unwrap().to_owned()
 }
 
-/// All messages until the server closes, joined by channel; whether it closed orderly.
+/// Reads until the server closes. Returns the data per channel and whether the close was normal.
 async fn read_channels(client: &mut WebSocketStream<DuplexStream>) -> ([Vec<u8>; 5], bool) {
     let mut channels: [Vec<u8>; 5] = Default::default();
     while let Some(Ok(message)) = client.next().await {
@@ -58,31 +56,31 @@ async fn read_channels(client: &mut WebSocketStream<DuplexStream>) -> ([Vec<u8>;
     (channels, false)
 }
 
-/// What clients from before v4 speak: text, and words for an end.
+/// Clients before v4 get a plain-text final status.
 #[tokio::test]
-async fn a_command_over_an_old_websocket_in_base64() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
-    let form = Messages { base64: true, plain_end: true, ..Messages::default() };
-    let server = tokio::spawn(serve(far, Protocol::WebSocketCommand(form), Streams { stdin: false, ..TERMINAL }));
+async fn exec_over_legacy_base64_websocket() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
+    let format = MessageFormat { base64: true, plain_status: true, ..MessageFormat::default() };
+    let server = tokio::spawn(serve(server_socket, Protocol::WebSocketCommand(format), StreamOptions { stdin: false, ..TERMINAL }));
     client.send(Message::text("4eyJXaWR0aCI6ODAsIkhlaWdodCI6MjR9")).await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     while let Some(Ok(message)) = client.next().await {
         if let Message::Text(text) = message {
-            said.push(text.to_string());
+            received.push(text.to_string());
         }
     }
-    // "80x24", and a sentence that ends in "exit code 3".
-    assert_eq!((said.len(), said[0].as_str()), (2, "1ODB4MjQ="));
-    assert!(said[1].starts_with("3Y29tbWFuZCB0ZXJtaW5hdGVk"), "{said:?}");
+    // "80x24", then a message that ends in "exit code 3".
+    assert_eq!((received.len(), received[0].as_str()), (2, "1ODB4MjQ="));
+    assert!(received[1].starts_with("3Y29tbWFuZCB0ZXJtaW5hdGVk"), "{received:?}");
     server.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_command_over_a_websocket() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(serve(far, Protocol::WebSocketCommand(Messages { close_channels: true, ..Messages::default() }), STREAMS));
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+async fn exec_over_websocket() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let server = tokio::spawn(serve(server_socket, Protocol::WebSocketCommand(MessageFormat { close_channels: true, ..MessageFormat::default() }), STREAMS));
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     for message in [&b"\x00"[..], b"\x00hello ", b"\x00world", b"\xff\x00"] {
         client.send(Message::Binary(Bytes::from_static(message))).await.unwrap();
     }
@@ -94,12 +92,12 @@ async fn a_command_over_a_websocket() {
     server.await.unwrap();
 }
 
-/// How people copy files with the Python client.
+/// Python clients copy files by sending an archive as one message.
 #[tokio::test]
-async fn a_whole_archive_as_one_message() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let mut command = RemoteCommand::open(far, Protocol::WebSocketCommand(Messages::default()), STREAMS).await.unwrap();
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+async fn accepts_large_single_message() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let mut command = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), STREAMS).await.unwrap();
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     let size = 20 << 20;
     let archive = Message::Binary(Bytes::from(vec![0; 1 + size]));
     let mut stdin = command.stdin.take().unwrap();
@@ -115,38 +113,38 @@ async fn a_whole_archive_as_one_message() {
     assert_eq!(received, size);
 }
 
-/// kubectl hangs up when its pings are not answered, which may lie behind input that a program does not take yet.
+/// kubectl disconnects without pongs, and its pings may be queued behind unread input.
 #[tokio::test(start_paused = true)]
-async fn a_client_whose_input_waits_hears_pongs() {
-    let (near, far) = tokio::io::duplex(1 << 20);
-    let command = RemoteCommand::open(far, Protocol::WebSocketCommand(Messages::default()), STREAMS).await.unwrap();
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+async fn sends_pongs_while_stdin_is_blocked() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 20);
+    let command = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), STREAMS).await.unwrap();
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     client.send(Message::Binary(Bytes::from(vec![0; 500_000]))).await.unwrap();
     for _ in 0..3 {
-        let heard = tokio::time::timeout(Duration::from_secs(30), client.next()).await.unwrap();
-        assert!(matches!(heard, Some(Ok(Message::Pong(_)))), "{heard:?}");
+        let message = tokio::time::timeout(Duration::from_secs(30), client.next()).await.unwrap();
+        assert!(matches!(message, Some(Ok(Message::Pong(_)))), "{message:?}");
     }
     drop(command);
 }
 
 #[tokio::test]
-async fn a_terminal_over_a_websocket_of_version_4() {
-    let (near, far) = tokio::io::duplex(1 << 16);
+async fn tty_over_v4_websocket() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
     let server = tokio::spawn(async move {
-        let mut client = RemoteCommand::open(far, Protocol::WebSocketCommand(Messages::default()), TERMINAL).await.unwrap();
+        let mut client = RemoteCommand::open(server_socket, Protocol::WebSocketCommand(MessageFormat::default()), TERMINAL).await.unwrap();
         assert!(client.stderr.is_none());
         let size = client.resize.as_mut().unwrap().next().await;
         let input = client.stdin.as_mut().unwrap().recv().await;
         (size, input, client)
     });
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     client.send(Message::Binary(Bytes::from_static(b"\x04{\"Width\":80,\"Height\":24}"))).await.unwrap();
     client.send(Message::Binary(Bytes::from_static(b"\x00ls\n"))).await.unwrap();
     let (size, input, command) = server.await.unwrap();
     assert_eq!((size, input), (Some(TerminalSize { width: 80, height: 24 }), Some(Bytes::from_static(b"ls\n"))));
-    let gone = command.last_word.gone();
+    let disconnected = command.status.disconnected();
     drop(client);
-    gone.await;
+    disconnected.await;
 }
 
 /// A SPDY client on one side of a pipe.
@@ -178,7 +176,7 @@ impl Client {
 
     async fn next(&mut self) -> Option<Frame> {
         loop {
-            if let Some(frame) = self.decoder.frame().unwrap() {
+            if let Some(frame) = self.decoder.next_frame().unwrap() {
                 return Some(frame);
             }
             if self.socket.read_buf(self.decoder.buffer()).await.unwrap() == 0 {
@@ -187,15 +185,16 @@ impl Client {
         }
     }
 
-    /// Everything until both streams have ended: bytes of each, and how many replies there were.
+    /// Reads until all `streams` are closed. Returns their data and the number of `SYN_REPLY`
+    /// frames.
     async fn read(&mut self, streams: &[u32]) -> (Vec<Vec<u8>>, usize) {
-        let mut all = vec![Vec::new(); streams.len()];
+        let mut data = vec![Vec::new(); streams.len()];
         let (mut replies, mut open) = (0, streams.len());
         while open > 0 {
             match self.next().await.unwrap() {
                 Frame::Data { stream, bytes, last } => {
-                    let index = streams.iter().position(|known| *known == stream).unwrap();
-                    all[index].extend_from_slice(&bytes);
+                    let index = streams.iter().position(|id| *id == stream).unwrap();
+                    data[index].extend_from_slice(&bytes);
                     open -= usize::from(last);
                 }
                 Frame::SynReply { .. } => replies += 1,
@@ -203,15 +202,15 @@ impl Client {
                 other => panic!("{other:?}"),
             }
         }
-        (all, replies)
+        (data, replies)
     }
 }
 
 #[tokio::test]
-async fn a_command_over_spdy() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(serve(far, Protocol::SpdyCommand, TERMINAL));
-    let mut client = Client::new(near);
+async fn exec_over_spdy() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let server = tokio::spawn(serve(server_socket, Protocol::SpdyCommand, TERMINAL));
+    let mut client = Client::new(client_socket);
     for (stream, name) in [(1, "error"), (3, "stdin"), (5, "stdout"), (7, "resize")] {
         client.open(stream, &[("streamType", name)]).await;
     }
@@ -234,36 +233,36 @@ async fn a_command_over_spdy() {
     server.await.unwrap();
 }
 
-/// Sends back what comes to port 80, refuses others.
+/// Echoes data on port 80 and rejects other ports.
 async fn forward(socket: DuplexStream, protocol: Protocol, ports: &[u16]) {
     let mut client = PortForward::open(socket, protocol, ports).await.unwrap();
-    let mut handled = tokio::task::JoinSet::new();
-    while let Some(mut one) = client.connections.recv().await {
-        handled.spawn(async move {
-            if one.port == 80 {
-                while let Some(bytes) = one.incoming.recv().await {
-                    one.outgoing.send(bytes).await.unwrap();
+    let mut handlers = tokio::task::JoinSet::new();
+    while let Some(mut connection) = client.connections.recv().await {
+        handlers.spawn(async move {
+            if connection.port == 80 {
+                while let Some(bytes) = connection.incoming.recv().await {
+                    connection.outgoing.send(bytes).await.unwrap();
                 }
             } else {
-                one.error.send(Bytes::from_static(b"refused")).await.unwrap();
+                connection.error.send(Bytes::from_static(b"refused")).await.unwrap();
             }
-            one.outgoing.end().await;
-            one.error.end().await;
+            connection.outgoing.end().await;
+            connection.error.end().await;
         });
     }
-    assert_eq!(handled.join_all().await.len(), 2);
+    assert_eq!(handlers.join_all().await.len(), 2);
 }
 
-async fn two_connections(mut client: Client) {
+async fn check_two_connections(mut client: Client) {
     for (request, error, port) in [("0", 1, "80"), ("1", 5, "81")] {
         client.open(error, &[("streamtype", "error"), ("port", port), ("requestid", request)]).await;
         client.data(error, b"", true).await;
         client.open(error + 2, &[("streamtype", "data"), ("port", port), ("requestid", request)]).await;
     }
     client.data(3, b"ping", true).await;
-    let (all, replies) = client.read(&[1, 3, 5, 7]).await;
-    assert_eq!((all, replies), (vec![b"".to_vec(), b"ping".to_vec(), b"refused".to_vec(), b"".to_vec()], 4));
-    // A stream that is not a client's, or not new, is refused.
+    let (data, replies) = client.read(&[1, 3, 5, 7]).await;
+    assert_eq!((data, replies), (vec![b"".to_vec(), b"ping".to_vec(), b"refused".to_vec(), b"".to_vec()], 4));
+    // Reused and even stream IDs are rejected.
     client.open(3, &[("streamtype", "data")]).await;
     assert_eq!(client.next().await, Some(Frame::RstStream { stream: 3, status: 3 }));
     client.open(2, &[("streamtype", "data")]).await;
@@ -271,47 +270,47 @@ async fn two_connections(mut client: Client) {
 }
 
 #[tokio::test]
-async fn ports_over_spdy() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(forward(far, Protocol::SpdyPorts, &[]));
-    two_connections(Client::new(near)).await;
+async fn port_forward_over_spdy() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let server = tokio::spawn(forward(server_socket, Protocol::SpdyPorts, &[]));
+    check_two_connections(Client::new(client_socket)).await;
     server.await.unwrap();
 }
 
 #[tokio::test]
-async fn ports_over_spdy_inside_a_websocket() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(forward(far, Protocol::TunnelledSpdyPorts, &[]));
+async fn port_forward_over_tunnelled_spdy() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let server = tokio::spawn(forward(server_socket, Protocol::TunnelledSpdyPorts, &[]));
     let (inner, outer) = tokio::io::duplex(1 << 16);
     let tunnel = tokio::spawn(async move {
-        let (mut sink, mut messages) = WebSocketStream::from_raw_socket(near, Role::Client, None).await.split();
+        let (mut sink, mut messages) = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await.split();
         let (mut read, mut write) = tokio::io::split(outer);
-        let out = async {
+        let outbound = async {
             let mut buffer = [0; 100];
             while let Ok(count @ 1..) = read.read(&mut buffer).await {
                 sink.send(Message::Binary(Bytes::copy_from_slice(&buffer[..count]))).await.unwrap();
             }
             let _ = sink.close().await;
         };
-        let back = async {
+        let inbound = async {
             while let Some(Ok(message)) = messages.next().await {
                 if let Message::Binary(bytes) = message {
                     let _ = write.write_all(&bytes).await;
                 }
             }
         };
-        tokio::join!(out, back);
+        tokio::join!(outbound, inbound);
     });
-    two_connections(Client::new(inner)).await;
+    check_two_connections(Client::new(inner)).await;
     server.await.unwrap();
     tunnel.await.unwrap();
 }
 
 #[tokio::test]
-async fn ports_over_a_websocket() {
-    let (near, far) = tokio::io::duplex(1 << 16);
-    let server = tokio::spawn(forward(far, Protocol::WebSocketPorts(Messages::default()), &[80, 81]));
-    let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+async fn port_forward_over_websocket() {
+    let (client_socket, server_socket) = tokio::io::duplex(1 << 16);
+    let server = tokio::spawn(forward(server_socket, Protocol::WebSocketPorts(MessageFormat::default()), &[80, 81]));
+    let mut client = WebSocketStream::from_raw_socket(client_socket, Role::Client, None).await;
     client.send(Message::Binary(Bytes::from_static(b"\x00hello"))).await.unwrap();
     let mut channels: [Vec<u8>; 4] = Default::default();
     while channels[0].len() < 7 || channels[3].len() < 9 {
@@ -324,13 +323,13 @@ async fn ports_over_a_websocket() {
     server.await.unwrap();
 }
 
-/// Nobody reads its input, so its leave is not read either.
+/// The EOF is queued behind unread input, so only a write can detect it.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_leaves_while_its_input_waits_is_missed() {
-    let streams = Streams { stdin: true, stdout: false, stderr: false, tty: false };
+async fn detects_disconnect_while_stdin_is_blocked() {
+    let streams = StreamOptions { stdin: true, stdout: false, stderr: false, tty: false };
     let input = Bytes::from(vec![0; 1 << 20]);
-    for protocol in [Protocol::SpdyCommand, Protocol::WebSocketCommand(Messages::default())] {
-        let (mut near, far) = tokio::io::duplex(4 << 20);
+    for protocol in [Protocol::SpdyCommand, Protocol::WebSocketCommand(MessageFormat::default())] {
+        let (mut client_socket, server_socket) = tokio::io::duplex(4 << 20);
         if matches!(protocol, Protocol::SpdyCommand) {
             let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
             for (stream, kind) in [(1, "error"), (3, "stdin")] {
@@ -340,14 +339,14 @@ async fn a_client_that_leaves_while_its_input_waits_is_missed() {
                 );
             }
             encoder.write(&Frame::Data { stream: 3, bytes: input.clone(), last: false }, &mut sent);
-            near.write_all(&sent).await.unwrap();
+            client_socket.write_all(&sent).await.unwrap();
         } else {
-            WebSocketStream::from_raw_socket(&mut near, Role::Client, None).await.send(Message::Binary(input.clone())).await.unwrap();
+            WebSocketStream::from_raw_socket(&mut client_socket, Role::Client, None).await.send(Message::Binary(input.clone())).await.unwrap();
         }
-        let command = RemoteCommand::open(far, protocol, streams).await.unwrap();
-        let is_missed = async || tokio::time::timeout(Duration::from_secs(1300), command.last_word.gone()).await.is_ok();
-        assert!(!is_missed().await);
-        drop(near);
-        assert!(is_missed().await);
+        let command = RemoteCommand::open(server_socket, protocol, streams).await.unwrap();
+        let is_disconnected = async || tokio::time::timeout(Duration::from_secs(1300), command.status.disconnected()).await.is_ok();
+        assert!(!is_disconnected().await);
+        drop(client_socket);
+        assert!(is_disconnected().await);
     }
 }

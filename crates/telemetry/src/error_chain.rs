@@ -1,22 +1,23 @@
-//! What an error says together with what caused it: the outer text alone is often only "client error".
+//! Formats an error and its sources on one line, because the outer message is often just "client
+//! error".
 //!
-//! In: an error. Out: one line. Never: the same words twice, as when the outer error quotes its cause.
+//! Sources that an outer message already quotes are skipped.
 
 use std::error::Error;
 
-/// The error and its causes, the outermost first.
+/// Formats the error and its sources, outermost first.
 pub fn format_error_chain(error: &dyn Error) -> String {
     append_sources(error.to_string(), error.source())
 }
 
-/// The same for an error that `text` tells better than its own words; `cause` is what it came from.
+/// Appends `cause` and its sources to a custom message.
 pub fn append_sources(mut text: String, mut cause: Option<&(dyn Error + 'static)>) -> String {
     while let Some(error) = cause {
-        let words = error.to_string();
+        let message = error.to_string();
         if text.is_empty() {
-            text = words;
-        } else if !text.contains(&words) {
-            text = format!("{text}: {words}");
+            text = message;
+        } else if !text.contains(&message) {
+            text = format!("{text}: {message}");
         }
         cause = error.source();
     }
@@ -28,23 +29,23 @@ mod tests {
     use super::*;
 
     #[derive(Debug)]
-    struct Told(&'static str, Option<Box<Told>>);
+    struct TestError(&'static str, Option<Box<TestError>>);
 
-    impl std::fmt::Display for Told {
+    impl std::fmt::Display for TestError {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str(self.0)
         }
     }
 
-    impl Error for Told {
+    impl Error for TestError {
         fn source(&self) -> Option<&(dyn Error + 'static)> {
             self.1.as_deref().map(|cause| cause as &(dyn Error + 'static))
         }
     }
 
     #[test]
-    fn each_cause_is_told_once() {
-        // (texts from the outermost to the innermost, the line)
+    fn omits_repeated_messages() {
+        // (messages from outermost to innermost, expected line)
         let rows: [(&[&'static str], &str); 5] = [
             (&["client error", "refused"], "client error: refused"),
             (&["client error: refused", "refused"], "client error: refused"),
@@ -52,8 +53,8 @@ mod tests {
             (&["", "refused", ""], "refused"),
             (&["two\nlines"], "two lines"),
         ];
-        for (texts, line) in rows {
-            let error = texts.iter().rev().fold(None, |cause, text| Some(Box::new(Told(text, cause))));
+        for (messages, line) in rows {
+            let error = messages.iter().rev().fold(None, |cause, text| Some(Box::new(TestError(text, cause))));
             assert_eq!(error.map(|error| format_error_chain(&*error)).as_deref(), Some(line));
         }
     }

@@ -1,7 +1,7 @@
-//! Standard error of a program that serves: written by a thread of its own.
+//! A non-blocking log writer for long-running processes.
 //!
-//! In: whole lines. Out: the same in order, and how many were dropped. Never: a part of the server that waits for whoever reads its log: a
-//! pipe that nobody empties, a stopped terminal, a journal that hangs.
+//! A background thread writes the lines in order, so a full pipe, stopped terminal or hung journal
+//! cannot block the server. On overflow, lines are dropped and counted.
 
 use std::{
     io::{self, Write},
@@ -9,21 +9,21 @@ use std::{
     time::Duration,
 };
 
-/// Bytes of log lines that wait for standard error; further lines are dropped.
+/// The buffer size above which lines are dropped.
 const LOG_QUEUE_BYTES: usize = 4 << 20;
-/// How long a program that ends waits for its last lines to be taken.
+/// How long to wait for buffered lines at exit.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct State {
-    /// Until there is a thread, whoever logs writes.
+    /// Until the thread has started, callers write directly to stderr.
     started: bool,
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
     dropped: u64,
     writing: bool,
 }
 
-/// A handle; each `write` is one line.
+/// A handle to the log queue. Each `write` must be one complete line.
 #[derive(Clone, Default)]
 pub struct LogQueue(Arc<(Mutex<State>, Condvar)>);
 
@@ -32,36 +32,36 @@ impl LogQueue {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on lines go to `out`, by way of the queue.
+    /// Starts the thread that writes queued lines to `out`.
     pub fn start(&self, mut out: impl Write + Send + 'static) {
         let queue = self.clone();
-        let pass_on = move || {
+        let write_loop = move || {
             loop {
-                // There is nowhere to tell that this failed.
-                let _ = out.write_all(&queue.next());
+                // There is nowhere to report this error.
+                let _ = out.write_all(&queue.next_batch());
             }
         };
-        let started = std::thread::Builder::new().name("log".into()).spawn(pass_on).is_ok();
+        let started = std::thread::Builder::new().name("log".into()).spawn(write_loop).is_ok();
         self.state().started = started;
     }
 
-    /// Waits for something to write.
-    fn next(&self) -> Vec<u8> {
+    /// Waits for lines and takes all of them.
+    fn next_batch(&self) -> Vec<u8> {
         let mut state = self.state();
         state.writing = false;
         self.0.1.notify_all();
-        let mut state = self.0.1.wait_while(state, |state| state.waiting.is_empty()).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.1.wait_while(state, |state| state.buffer.is_empty()).unwrap_or_else(PoisonError::into_inner);
         state.writing = true;
-        let mut lines = std::mem::take(&mut state.waiting);
+        let mut lines = std::mem::take(&mut state.buffer);
         if let dropped @ 1.. = std::mem::take(&mut state.dropped) {
-            lines.extend(format!("piecework: {dropped} lines of this log are missing: it was not read in time\n").bytes());
+            lines.extend(format!("piecework: {dropped} log lines were dropped because the reader was too slow\n").bytes());
         }
         lines
     }
 
-    /// Returns when all is written, or that takes too long.
+    /// Waits until all lines are written or a timeout expires.
     pub fn finish(&self) {
-        drop(self.0.1.wait_timeout_while(self.state(), LOG_FLUSH_TIMEOUT, |state| state.writing || !state.waiting.is_empty()));
+        drop(self.0.1.wait_timeout_while(self.state(), LOG_FLUSH_TIMEOUT, |state| state.writing || !state.buffer.is_empty()));
     }
 }
 
@@ -72,8 +72,8 @@ impl Write for LogQueue {
             drop(state);
             return io::stderr().write_all(line).map(|()| line.len());
         }
-        if state.waiting.len() < LOG_QUEUE_BYTES {
-            state.waiting.extend_from_slice(line);
+        if state.buffer.len() < LOG_QUEUE_BYTES {
+            state.buffer.extend_from_slice(line);
             self.0.1.notify_all();
         } else {
             state.dropped += 1;
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_waits_for_a_reader_and_what_is_missing_is_counted() {
+    fn drops_and_counts_lines_instead_of_blocking() {
         const LINES: usize = 100_000;
         let (reader, writer) = io::pipe().unwrap();
         let mut queue = LogQueue::default();

@@ -1,6 +1,4 @@
-//! Opens the store that the command line names.
-//!
-//! In: `--store` and the flags of etcd. Out: an open store. Never: a certificate's text in an error.
+//! Opens the store selected by `--store` and the etcd flags.
 
 pub(crate) mod superseded;
 
@@ -14,90 +12,104 @@ use crate::{
     host::process_identity,
 };
 
-/// The history of a store in etcd lies in memory, and may take one in so many parts of `--memory-limit`.
-pub const HISTORY_PARTS: usize = 4;
+/// The etcd backend's in-memory history is capped at `--memory-limit` divided by this.
+pub const HISTORY_LIMIT_DIVISOR: usize = 4;
 
-/// Which store a house has.
+/// The store backend of a control plane.
 #[derive(Clone)]
-pub enum StorePlan {
-    /// In the state directory, of this process alone.
+pub enum StoreConfig {
+    /// An embedded store in the data directory.
     Embedded,
-    /// The same for a process after which nobody opens it.
-    Discarded,
-    /// Shared with other servers.
+    /// An embedded store that is never reopened, and so is not synced.
+    Temporary,
+    /// An etcd store, which other servers may share.
     Etcd(EtcdOptions),
 }
 
-impl std::fmt::Debug for StorePlan {
+impl std::fmt::Debug for StoreConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            StorePlan::Embedded => f.write_str("Embedded"),
-            StorePlan::Discarded => f.write_str("Discarded"),
-            StorePlan::Etcd(options) => f.debug_tuple("Etcd").field(&options.endpoints).finish(),
+            StoreConfig::Embedded => f.write_str("Embedded"),
+            StoreConfig::Temporary => f.write_str("Temporary"),
+            StoreConfig::Etcd(options) => f.debug_tuple("Etcd").field(&options.endpoints).finish(),
         }
     }
 }
 
-impl StorePlan {
-    /// For a server that may hold so many bytes. History that fills them would stop creations, and no deletion would help.
-    pub fn within(mut self, memory: Option<usize>) -> Self {
-        if let (StorePlan::Etcd(options), Some(memory)) = (&mut self, memory) {
-            options.history_bytes = options.history_bytes.min(memory / HISTORY_PARTS);
+impl StoreConfig {
+    /// Caps the history for a memory limit in bytes. If history filled the limit, it would block
+    /// creates, and deleting objects would not help.
+    pub fn with_memory_limit(mut self, memory: Option<usize>) -> Self {
+        if let (StoreConfig::Etcd(options), Some(memory)) = (&mut self, memory) {
+            options.history_bytes = options.history_bytes.min(memory / HISTORY_LIMIT_DIVISOR);
         }
         self
     }
 
-    /// `state`: the directory of an embedded store's own.
-    pub async fn open(self, state: &Path) -> anyhow::Result<Arc<dyn Store>> {
-        let embedded = |synced| EmbeddedStore::open(&state.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
+    /// Opens the store. An embedded store is located under `state_dir`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be opened, is an incomplete copy, or was superseded by etcd.
+    pub async fn open(self, state_dir: &Path) -> anyhow::Result<Arc<dyn Store>> {
+        let embedded = |synced| EmbeddedStore::open(&state_dir.join("store"), EmbeddedOptions { synced, ..EmbeddedOptions::default() });
         let store: Arc<dyn Store> = match self {
-            StorePlan::Embedded => {
-                superseded::refuse(state)?;
+            StoreConfig::Embedded => {
+                superseded::ensure_not_marked(state_dir)?;
                 embedded(true)?
             }
-            StorePlan::Discarded => embedded(false)?,
-            StorePlan::Etcd(options) => EtcdStore::open(options).await?,
+            StoreConfig::Temporary => embedded(false)?,
+            StoreConfig::Etcd(options) => EtcdStore::open(options).await?,
         };
-        piecework_store::check_whole(&*store).await?;
+        piecework_store::check_complete(&*store).await?;
         Ok(store)
     }
 }
 
 impl StoreOptions {
-    /// The store that the flags name, with `below` after its prefix in etcd.
-    pub fn plan(&self, below: &str) -> anyhow::Result<StorePlan> {
+    /// Converts the flags to a configuration, appending `sub_prefix` to the etcd prefix.
+    ///
+    /// # Errors
+    ///
+    /// Fails if etcd flags are set for the embedded store, or if a TLS file cannot be read.
+    pub fn to_config(&self, sub_prefix: &str) -> anyhow::Result<StoreConfig> {
         Ok(match &self.store {
             StoreChoice::Embedded => {
-                let given = [
+                let etcd_flags = [
                     ("--etcd-ca", self.etcd.etcd_ca.is_some()),
                     ("--etcd-cert", self.etcd.etcd_cert.is_some()),
                     ("--etcd-prefix", self.etcd.etcd_prefix != piecework_store::etcd::DEFAULT_PREFIX),
                 ];
-                if let Some((flag, _)) = given.iter().find(|(_, is_given)| *is_given) {
-                    bail!("{flag} goes with --store etcd=URL");
+                if let Some((flag, _)) = etcd_flags.iter().find(|(_, is_set)| *is_set) {
+                    bail!("{flag} requires --store etcd=URL");
                 }
-                StorePlan::Embedded
+                StoreConfig::Embedded
             }
-            StoreChoice::Etcd(members) => {
-                let options = etcd_options(members.clone(), &self.etcd)?;
-                StorePlan::Etcd(EtcdOptions { prefix: format!("{}{below}", options.prefix), ..options })
+            StoreChoice::Etcd(endpoints) => {
+                let options = etcd_options(endpoints.clone(), &self.etcd)?;
+                StoreConfig::Etcd(EtcdOptions { prefix: format!("{}{sub_prefix}", options.prefix), ..options })
             }
         })
     }
 }
 
-/// Reads the certificates that the flags name.
-pub fn etcd_options(members: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
+/// Builds the etcd options from the flags.
+///
+/// # Errors
+///
+/// Fails if a certificate or key file cannot be read.
+pub fn etcd_options(endpoints: Vec<String>, flags: &EtcdFlags) -> anyhow::Result<EtcdOptions> {
     let read = |path: &Path| std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()));
     let client = match (&flags.etcd_cert, &flags.etcd_key) {
         (Some(certificate), Some(key)) => Some((read(certificate)?, read(key)?)),
         _ => None,
     };
     let tls = EtcdTls { ca: flags.etcd_ca.as_deref().map(read).transpose()?, client };
-    Ok(EtcdOptions { tls, prefix: flags.etcd_prefix.clone(), ..EtcdOptions::new(members, process_identity()) })
+    Ok(EtcdOptions { tls, prefix: flags.etcd_prefix.clone(), ..EtcdOptions::new(endpoints, process_identity()) })
 }
 
-/// One that cannot be looked at may.
-pub(crate) fn holds_store(directory: &Path) -> bool {
+/// Returns whether the data directory has an embedded store. Assumes that it does if the check
+/// fails.
+pub(crate) fn has_embedded_store(directory: &Path) -> bool {
     directory.join("store").join(piecework_store::DATABASE_FILE).try_exists().unwrap_or(true)
 }

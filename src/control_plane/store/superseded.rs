@@ -1,37 +1,45 @@
-//! An embedded store in a data directory whose server has gone on with etcd.
+//! Marks an embedded store as stale once its server has switched to etcd.
 //!
-//! In: the data directory. Out: a mark, and a refusal where it is. Never: a start from such old state, or a copy of it: the agent would end
-//! all newer Pods, and Jobs that have ended since would run again.
+//! A stale store must not be served or copied: the agent would terminate all newer Pods, and Jobs
+//! that have finished since would run again.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 
-use super::holds_store;
+use super::has_embedded_store;
 
-/// Beside the store's file, so that it goes when another store is put there.
-fn mark_of(state: &Path) -> PathBuf {
-    state.join("store").join("superseded")
+/// The marker is next to the database, so that replacing the store also removes it.
+fn marker_path(state_dir: &Path) -> PathBuf {
+    state_dir.join("store").join("superseded")
 }
 
-/// Call it when a server with etcd has taken the directory.
-pub fn mark(state: &Path) -> anyhow::Result<()> {
-    let mark = mark_of(state);
-    if holds_store(state) && !mark.exists() {
-        piecework_fs::private::write(&mark, "").with_context(|| format!("write {}", mark.display()))?;
+/// Marks the embedded store as stale, if there is one. Call it once a server that uses etcd has
+/// claimed the directory.
+///
+/// # Errors
+///
+/// Fails if the marker cannot be written.
+pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
+    let marker = marker_path(state_dir);
+    if has_embedded_store(state_dir) && !marker.exists() {
+        piecework_fs::private::write(&marker, "").with_context(|| format!("write {}", marker.display()))?;
     }
     Ok(())
 }
 
+/// Checks that the embedded store is not stale.
+///
 /// # Errors
-/// One line that says what to do.
-pub fn refuse(state: &Path) -> anyhow::Result<()> {
-    let mark = mark_of(state);
-    if mark.try_exists().with_context(|| format!("look for {}", mark.display()))? {
+///
+/// Fails if the marker exists or cannot be checked.
+pub fn ensure_not_marked(state_dir: &Path) -> anyhow::Result<()> {
+    let marker = marker_path(state_dir);
+    if marker.try_exists().with_context(|| format!("check for {}", marker.display()))? {
         bail!(
-            "the server of {} has gone on with etcd (--store; `etcdctl snapshot save`), so the store there is old; to use it all the same, remove {}",
-            state.display(),
-            mark.display()
+            "the embedded store in {} is stale because its server has switched to etcd (use --store, or `etcdctl snapshot save` for backups); to use it anyway, remove {}",
+            state_dir.display(),
+            marker.display()
         );
     }
     Ok(())

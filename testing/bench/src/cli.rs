@@ -32,40 +32,39 @@ pub enum Command {
     Suite { name: Suite },
 }
 
-/// What to measure.
+/// The workload to run.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Workload {
-    /// One Indexed Job: creation to Complete, Pods per second.
+    /// Measure the duration and Pod throughput of one Indexed Job.
     Job(JobOptions),
-    /// Many Jobs of one Pod each, submitted by several clients over TLS: Jobs per second.
+    /// Measure the throughput of single-Pod Jobs submitted by concurrent clients.
     Jobs {
         #[command(flatten)]
         jobs: JobsOptions,
         #[command(flatten)]
         cluster: ClusterOptions,
     },
-    /// The same Jobs, which are deleted afterwards: what an idle server holds before them and after.
+    /// Measure idle resource usage before and after running and deleting many Jobs.
     Footprint(JobsOptions),
-    /// Durable writes of ConfigMaps through the API server over TLS: writes per second.
+    /// Measure the throughput of durable ConfigMap writes through the API server.
     Writes(WritesOptions),
-    /// Clients that create objects as fast as they can: what somebody else's requests and Jobs take meanwhile.
+    /// Flood the server with requests and measure the latency for another client.
     Overload(OverloadOptions),
-    /// Many watches of Pods, each over a connection of its own, while Pods change: whether each sees every change once and in order, and
-    /// what it costs.
+    /// Measure the cost of many concurrent Pod watches and verify event delivery.
     Watches(WatchesOptions),
-    /// Real containers that run `true`: what a Job of one takes on an idle server, and how many a second a large Job gets through.
+    /// Measure the latency and throughput of real containers that run `true`.
     Containers(ContainersOptions),
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct BenchOptions {
-    /// Also write the figures to this file as JSON.
+    /// Also write the results to this file as JSON.
     #[arg(long, value_name = "FILE", global = true)]
     pub json: Option<PathBuf>,
-    /// Measure this many times.
+    /// Number of times to run the workload.
     #[arg(long, default_value_t = 1, global = true)]
     pub rounds: u32,
-    /// Where the measured server keeps its state: the disk under it is part of what is measured [default: the system's temporary
+    /// Directory for server data; its disk affects the results [default: the system's temporary
     /// directory].
     #[arg(long, value_name = "DIR", global = true)]
     pub work_dir: Option<PathBuf>,
@@ -73,14 +72,16 @@ pub struct BenchOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct JobOptions {
+    /// Number of Pods to complete.
     #[arg(long, default_value_t = 10_000)]
     pub completions: i32,
+    /// Maximum number of Pods to run at once.
     #[arg(long, default_value_t = 500)]
     pub parallelism: i32,
-    /// Under a ResourceQuota with room for all Pods, which is charged for each.
+    /// Run the Job under a ResourceQuota that is large enough for all its Pods.
     #[arg(long)]
     pub quota: bool,
-    /// Behind so many Pods of another Job that wait for a node which does not exist.
+    /// Queue this many unschedulable Pods ahead of the Job.
     #[arg(long, value_name = "PODS", conflicts_with = "quota")]
     pub behind: Option<u32>,
     #[command(flatten)]
@@ -93,9 +94,10 @@ pub struct JobOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct JobsOptions {
+    /// Number of Jobs to create.
     #[arg(long, default_value_t = 10_000)]
     pub jobs: u32,
-    /// Clients that create Jobs at the same time, each over a connection of its own.
+    /// Number of concurrent clients, each with its own connection.
     #[arg(long, default_value_t = 16)]
     pub clients: u32,
     #[command(flatten)]
@@ -106,12 +108,13 @@ pub struct JobsOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct WritesOptions {
+    /// Total number of writes.
     #[arg(long, default_value_t = 20_000)]
     pub writes: u32,
-    /// Clients that write at the same time.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 64)]
     pub clients: u32,
-    /// Bytes of each object's data.
+    /// Data size of each object, in bytes.
     #[arg(long, default_value_t = 2048)]
     pub bytes: usize,
     #[command(flatten)]
@@ -122,17 +125,20 @@ pub struct WritesOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct OverloadOptions {
+    /// Number of flooding clients.
     #[arg(long, default_value_t = 50)]
     pub clients: u32,
-    /// Requests that each client has under way at the same time.
+    /// Number of concurrent requests per client.
     #[arg(long, default_value_t = 10)]
     pub requests: u32,
-    /// Each client sends all of them over one connection of HTTP/2, as those written in Go do; otherwise each has its own.
+    /// Use one HTTP/2 connection per client, as Go clients do, instead of one connection per
+    /// concurrent request.
     #[arg(long)]
     pub http2: bool,
-    /// What the clients ask for.
+    /// Type of requests to send.
     #[arg(long, value_enum, default_value = "config-maps")]
     pub flood: overload::Flood,
+    /// Duration of the flood, in seconds.
     #[arg(long, default_value_t = 60)]
     pub seconds: u32,
     #[command(flatten)]
@@ -143,49 +149,50 @@ pub struct OverloadOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct WatchesOptions {
-    /// Watches of all Pods of a namespace.
+    /// Number of concurrent watches on all Pods in a namespace.
     #[arg(long, default_value_t = 1000)]
     pub watches: usize,
-    /// Changes per second.
+    /// Pod updates per second.
     #[arg(long, default_value_t = 200)]
     pub rate: u32,
-    /// For how long Pods change.
+    /// Duration of the updates, in seconds.
     #[arg(long, default_value_t = 10)]
     pub seconds: u32,
-    /// Pods that change in turn.
+    /// Number of Pods to update.
     #[arg(long, default_value_t = 100)]
     pub pods: u32,
     /// The piecework binary to measure [default: $PIECEWORK_PROGRAM, or the one next to this binary].
-    #[arg(long, value_name = "PIECEWORK")]
+    #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ContainersOptions {
-    /// From the data directory, else from its registry. The default is this machine's root filesystem.
+    /// Image to run, pulled if missing. The default is the host's root filesystem.
     #[arg(long, default_value = piecework_images::host::NAME)]
     pub image: String,
-    /// Of the large Job.
+    /// Number of containers in the throughput test.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..))]
     pub containers: u32,
-    /// How many of them run at a time.
+    /// Number of containers to run at once.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..))]
     pub parallelism: u32,
-    /// Jobs of one container, one after the other.
+    /// Number of sequential single-container Jobs in the latency test.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub single_jobs: u32,
-    /// Containers of another Job that sleep while the large one runs; the image must have `sleep`.
+    /// Number of idle containers to run during the throughput test; the image must contain `sleep`.
     #[arg(long, value_name = "CONTAINERS", default_value_t = 0)]
     #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(DEFAULT_MAX_PODS)))]
     pub beside: u16,
-    /// Where images are kept, and without --work-dir where the measured server works [default: as for `piecework server`].
+    /// Directory for images, and for server data unless --work-dir is set [default: same as
+    /// `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]
 pub struct ServersOptions {
-    /// Servers that share the store; one of them runs the controllers.
+    /// Number of servers that share the store; one of them runs the controllers.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub servers: u32,
     #[command(flatten)]
@@ -194,15 +201,15 @@ pub struct ServersOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct ClusterOptions {
-    /// Measure this cluster's control plane, whoever made it, instead of starting a server. It must have no Nodes, and keeps what the
-    /// measurement creates: take one that you will throw away.
+    /// Benchmark an existing cluster instead of starting a server. Use a disposable cluster without
+    /// Nodes; created objects are not cleaned up.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["servers", "store", "store_limit", "memory_limit"])]
     pub kubeconfig: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct NodesOptions {
-    /// Simulated nodes, each with a real agent whose containers end at once.
+    /// Number of simulated nodes, each a real agent whose containers exit immediately.
     #[arg(long, default_value_t = 4)]
     pub nodes: u32,
 }

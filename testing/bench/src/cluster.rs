@@ -1,8 +1,8 @@
-//! A house with simulated nodes: real server, store, controllers, scheduler and agents; only the containers are scripted.
+//! A benchmark cluster with a real control plane and agents, but a scripted container runtime.
 //!
-//! In: how many nodes; how many servers and which store, or somebody else's cluster. Out: clients. Never: state outside its own temporary
-//! directory, but in that cluster, or in an etcd that was named: there it stays below a prefix of its own. Nor a simulated node beside a
-//! real one: it would say of real work that it is done.
+//! State is kept in temporary directories, under a unique etcd prefix, or in the given external
+//! cluster. An external cluster must have no Nodes, because simulated nodes would report real
+//! workloads as complete.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,15 +17,15 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, api::ListParams};
 use piecework::{
     cli::store::StoreChoice,
-    client::kubeconfig::{client_of, cluster_of},
-    control_plane::{ControlPlane, config::Plan},
+    client::kubeconfig::{load_client, load_config},
+    control_plane::{ControlPlane, config::ControlPlaneConfig},
     data_dir,
     host::process_identity,
 };
 use piecework_apiserver::pki::Pki;
 use piecework_client::{
     clock::{Clock, SystemClock},
-    throttle::considerate,
+    throttle::with_limits,
 };
 use piecework_images::ImageStore;
 use piecework_scripted_runtime::ScriptedRuntime;
@@ -36,23 +36,29 @@ use crate::cli::ServersOptions;
 
 /// The image of every container; it has one empty layer.
 pub const IMAGE: &str = "bench.piecework.dev/empty:1";
-/// Pods that one simulated node takes.
+/// The Pod capacity of a simulated node.
 const PODS_PER_NODE: u32 = 10_000;
 
-pub struct Fleet {
-    /// One, or several that share their store; none where somebody else's cluster is measured.
-    houses: Vec<ControlPlane>,
-    /// Of each server.
+/// The servers and simulated nodes of one benchmark round.
+pub struct BenchCluster {
+    /// The in-process servers, which share a store. Empty for an external cluster.
+    control_planes: Vec<ControlPlane>,
+    /// One kubeconfig per server.
     kubeconfigs: Vec<PathBuf>,
     agents: Vec<JoinHandle<Result<(), piecework_node::Error>>>,
     stop: watch::Sender<bool>,
     _directories: [TempDir; 2],
-    /// How many clients were made.
+    /// The number of clients created, for round-robin server selection.
     clients: AtomicUsize,
 }
 
-impl Fleet {
-    /// `cluster`: a kubeconfig, in place of `servers`.
+impl BenchCluster {
+    /// Starts the servers and nodes. If `cluster` is a kubeconfig, uses that cluster instead of
+    /// starting servers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory or server cannot be set up, or if the external cluster has Nodes.
     pub async fn start(work_dir: Option<&Path>, servers: &ServersOptions, cluster: Option<&Path>, nodes: u32) -> anyhow::Result<Self> {
         let mut builder = tempfile::Builder::new();
         let builder = builder.prefix("piecework-bench-");
@@ -60,28 +66,28 @@ impl Fleet {
             Some(base) => builder.tempdir_in(base),
             None => builder.tempdir(),
         }
-        .context("make a directory to work in")?;
+        .context("failed to create the work directory")?;
         let images = ImageStore::open(&directory.path().join("images"))?;
         let layout = directory.path().join("layout");
         piecework_images::write_empty_layout(&layout).context("write an empty image")?;
         images.import(&layout, Some(IMAGE)).await?;
-        let houses = match cluster {
-            Some(kubeconfig) => has_no_nodes(kubeconfig).await.map(|()| Vec::new())?,
-            None => start_houses(directory.path(), servers, nodes).await?,
+        let control_planes = match cluster {
+            Some(kubeconfig) => ensure_no_nodes(kubeconfig).await.map(|()| Vec::new())?,
+            None => start_control_planes(directory.path(), servers, nodes).await?,
         };
-        let kubeconfigs = cluster.map(Path::to_owned).into_iter().chain(houses.iter().map(|house| house.kubeconfig.clone())).collect();
-        // What simulated nodes keep is no part of what is measured, and a machine without a memory filesystem only measures more.
+        let kubeconfigs = cluster.map(Path::to_owned).into_iter().chain(control_planes.iter().map(|control_plane| control_plane.kubeconfig.clone())).collect();
+        // Keep node state on tmpfs if possible, because its I/O is not part of the benchmark.
         let nodes_directory =
             tempfile::Builder::new().prefix("piecework-bench-nodes-").tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-        let nodes_directory = nodes_directory.context("make a directory for the simulated nodes")?;
+        let nodes_directory = nodes_directory.context("failed to create a directory for the simulated nodes")?;
         let pki = Pki::open(&directory.path().join("nodes-pki"))?;
         let (stop, stopped) = watch::channel(false);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let mut agents = Vec::new();
-        for number in 0..nodes {
+        for index in 0..nodes {
             let options = piecework_node::Options {
-                node_name: format!("simulated-{number}"),
-                data_dir: nodes_directory.path().join(format!("node-{number}")),
+                node_name: format!("simulated-{index}"),
+                data_dir: nodes_directory.path().join(format!("node-{index}")),
                 cluster: None,
                 tls: pki.server_config(&["127.0.0.1".into()])?,
                 registration: Default::default(),
@@ -90,71 +96,85 @@ impl Fleet {
                 housekeeping: None,
                 host_shutdown: Default::default(),
             };
-            let runtime = Arc::new(ScriptedRuntime::new(clock.now()).forgetful());
+            let runtime = Arc::new(ScriptedRuntime::new(clock.now()).without_start_history());
             let client = match cluster {
-                Some(kubeconfig) => considerate(client_of(kubeconfig).await?),
-                None => houses[number as usize % houses.len()].component("simulated-node"),
+                Some(kubeconfig) => with_limits(load_client(kubeconfig).await?),
+                None => control_planes[index as usize % control_planes.len()].component_client("simulated-node"),
             };
             agents.push(tokio::spawn(piecework_node::run(options, client, runtime, images.clone(), clock.clone(), stopped.clone())));
         }
-        Ok(Fleet { houses, kubeconfigs, agents, stop, _directories: [directory, nodes_directory], clients: AtomicUsize::new(0) })
+        Ok(BenchCluster { control_planes, kubeconfigs, agents, stop, _directories: [directory, nodes_directory], clients: AtomicUsize::new(0) })
     }
 
-    /// A client with a TLS connection of its own, as a user has; each of the next server.
+    /// Returns a client with its own TLS connection to the next server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kubeconfig cannot be loaded.
     pub async fn client(&self) -> anyhow::Result<kube::Client> {
-        Ok(kube::Client::try_from(self.cluster().await?)?)
+        Ok(kube::Client::try_from(self.next_config().await?)?)
     }
 
-    /// How to reach the next server.
-    pub async fn cluster(&self) -> anyhow::Result<kube::Config> {
-        cluster_of(&self.kubeconfigs[self.clients.fetch_add(1, Ordering::Relaxed) % self.kubeconfigs.len()]).await
+    /// Returns the client configuration of the next server, round-robin.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kubeconfig cannot be loaded.
+    pub async fn next_config(&self) -> anyhow::Result<kube::Config> {
+        load_config(&self.kubeconfigs[self.clients.fetch_add(1, Ordering::Relaxed) % self.kubeconfigs.len()]).await
     }
 
-    /// Whether the servers are part of this process, and so of its memory and processor time.
+    /// Returns whether the servers run in this process and count towards its memory and CPU usage.
     pub fn is_in_this_process(&self) -> bool {
-        !self.houses.is_empty()
+        !self.control_planes.is_empty()
     }
 
     /// The size of the embedded store's file, if there is one.
     pub fn store_mebibytes(&self) -> Option<f64> {
-        let file = self.houses.first()?.kubeconfig.with_file_name("store").join(piecework_store::DATABASE_FILE);
+        let file = self.control_planes.first()?.kubeconfig.with_file_name("store").join(piecework_store::DATABASE_FILE);
         Some(file.metadata().ok()?.len() as f64 / f64::from(1 << 20))
     }
 
+    /// Stops the nodes and servers.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any of them exits with an error.
     pub async fn stop(self) -> anyhow::Result<()> {
         let _ = self.stop.send(true);
         for agent in self.agents {
-            agent.await.context("a simulated node")??;
+            agent.await.context("a simulated node panicked")??;
         }
-        for house in self.houses {
-            house.stop(false).await?;
+        for control_plane in self.control_planes {
+            control_plane.stop(false).await?;
         }
         Ok(())
     }
 }
 
-async fn start_houses(directory: &Path, servers: &ServersOptions, nodes: u32) -> anyhow::Result<Vec<ControlPlane>> {
+async fn start_control_planes(directory: &Path, servers: &ServersOptions, nodes: u32) -> anyhow::Result<Vec<ControlPlane>> {
     if matches!(servers.store.store, StoreChoice::Embedded) && servers.servers != 1 {
-        bail!("--servers: several servers need a store that they can share (--store etcd=URL)");
+        bail!("--servers: multiple servers require a shared store (--store etcd=URL)");
     }
-    // Nothing of an earlier round.
-    let keys = format!("bench-{}/", process_identity());
-    let mut houses = Vec::new();
-    for number in 0..servers.servers {
-        let state = data_dir::prepare(Some(directory.join(format!("state-{number}"))))?;
-        let plan = Plan::short_lived(state, servers.store.plan(&keys)?, piecework_controllers::Options::default());
-        // Without nodes it is the API server that is measured, and nobody else follows what is written.
+    // Use a new prefix to isolate this round from earlier ones.
+    let prefix = format!("bench-{}/", process_identity());
+    let mut control_planes = Vec::new();
+    for index in 0..servers.servers {
+        let state = data_dir::prepare(Some(directory.join(format!("state-{index}"))))?;
+        let config = ControlPlaneConfig::ephemeral(state, servers.store.to_config(&prefix)?, piecework_controllers::Options::default());
+        // Without nodes, only the API server is measured, so disable the controllers and their
+        // watches.
         let (store_limit, memory_limit) = (servers.store.store_limit, servers.store.memory_limit);
-        let plan = Plan { controllers: plan.controllers.filter(|_| nodes > 0), store_limit, memory_limit, ..plan };
-        houses.push(ControlPlane::start(plan).await?);
+        let config = ControlPlaneConfig { controllers: config.controllers.filter(|_| nodes > 0), store_limit, memory_limit, ..config };
+        control_planes.push(ControlPlane::start(config).await?);
     }
-    Ok(houses)
+    Ok(control_planes)
 }
 
-async fn has_no_nodes(kubeconfig: &Path) -> anyhow::Result<()> {
-    let nodes = Api::<Node>::all(client_of(kubeconfig).await?);
+async fn ensure_no_nodes(kubeconfig: &Path) -> anyhow::Result<()> {
+    let nodes = Api::<Node>::all(load_client(kubeconfig).await?);
     if !nodes.list_metadata(&ListParams::default().limit(1)).await.context("list the cluster's Nodes")?.items.is_empty() {
-        bail!("--kubeconfig: this cluster has Nodes, so somebody may be using it: measure a new one without any");
+        bail!("--kubeconfig: this cluster has Nodes and may be in use; benchmark a new cluster without Nodes");
     }
     Ok(())
 }

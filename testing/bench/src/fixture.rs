@@ -19,6 +19,10 @@ pub fn has_kubernetes() -> bool {
 }
 
 /// Builds the busybox image as an OCI layout in a temporary directory.
+///
+/// # Errors
+///
+/// Fails if `scripts/busybox-image` fails.
 pub fn build_busybox_layout() -> anyhow::Result<TempDir> {
     let layout = tempfile::tempdir()?;
     let output = Command::new(repository().join("scripts/busybox-image")).arg(layout.path()).output()?;

@@ -1,6 +1,4 @@
-//! Figures, printed and written.
-//!
-//! In: named values, round by round. Out: a table of medians, JSON of everything. Never: a value without its unit.
+//! Collects measurements over rounds, and outputs a summary table and JSON.
 
 use std::{fs, path::Path};
 
@@ -8,19 +6,20 @@ use anyhow::Context;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::json;
 
-pub struct Figure {
+/// One measured value with its unit.
+pub struct Measurement {
     name: String,
     value: f64,
     unit: &'static str,
 }
 
-impl Figure {
+impl Measurement {
     pub fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Self {
-        Figure { name: name.into(), value, unit }
+        Measurement { name: name.into(), value, unit }
     }
 }
 
-/// One thing that was measured, once in each round.
+/// The values of one measurement, one per round.
 #[derive(Serialize, Deserialize)]
 pub struct Row {
     pub name: String,
@@ -34,7 +33,7 @@ impl Row {
         Row { name: name.into(), unit: unit.into(), values }
     }
 
-    /// As one more round of the row with its name.
+    /// Appends the values to the row with the same name, or adds a new row.
     pub fn add_to(self, rows: &mut Vec<Row>) {
         match rows.iter_mut().find(|row| row.name == self.name) {
             Some(row) => row.values.extend(self.values),
@@ -42,20 +41,20 @@ impl Row {
         }
     }
 
-    /// Round by round, how often this one's value holds the other's.
-    pub fn times(&self, other: &Row) -> Self {
-        let values = self.values.iter().zip(&other.values).map(|(ours, theirs)| ours / theirs).collect();
+    /// Returns the ratio of this row to `other` for each round.
+    pub fn ratio_to(&self, other: &Row) -> Self {
+        let values = self.values.iter().zip(&other.values).map(|(numerator, denominator)| numerator / denominator).collect();
         Row { name: format!("  {} / {}", self.name, other.name), unit: "x".into(), values }
     }
 
-    /// The same where the two were not measured in turn.
-    pub fn times_median(&self, other: &Row) -> Self {
-        self.times(&Row::new(&other.name, &other.unit, vec![quantile(&mut other.values.clone(), 0.5); self.values.len()]))
+    /// Returns the ratios to the median of `other`, for rows whose rounds are not paired.
+    pub fn ratio_to_median(&self, other: &Row) -> Self {
+        self.ratio_to(&Row::new(&other.name, &other.unit, vec![quantile(&mut other.values.clone(), 0.5); self.values.len()]))
     }
 
-    /// For `load` before each round.
-    pub fn of_load() -> Self {
-        Row::new("load when a round began", "", Vec::new())
+    /// Returns an empty row for the load average before each round.
+    pub fn load_average() -> Self {
+        Row::new("load average at the start of a round", "", Vec::new())
     }
 }
 
@@ -64,26 +63,34 @@ fn skip_nulls<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<f64>, D:
     Ok(Vec::<Option<f64>>::deserialize(deserializer)?.into_iter().flatten().collect())
 }
 
+/// The results of all rounds.
 #[derive(Default, Deserialize)]
 pub struct Report {
     pub rows: Vec<Row>,
 }
 
 impl Report {
-    pub fn add(&mut self, figures: Vec<Figure>) {
-        for figure in figures {
-            Row::new(figure.name, figure.unit, vec![figure.value]).add_to(&mut self.rows);
+    /// Adds the measurements of one round.
+    pub fn add(&mut self, measurements: Vec<Measurement>) {
+        for measurement in measurements {
+            Row::new(measurement.name, measurement.unit, vec![measurement.value]).add_to(&mut self.rows);
         }
     }
 
+    /// Prints the median, minimum and maximum of each row.
     pub fn print(&self) {
-        println!("{:<92} {:>12} {:>10} {:>10} {:>3}", "what", "median", "min", "max", "n");
+        println!("{:<92} {:>12} {:>10} {:>10} {:>3}", "measurement", "median", "min", "max", "n");
         for row in &self.rows {
-            let [median, least, most] = [0.5, 0.0, 1.0].map(|share| quantile(&mut row.values.clone(), share));
-            println!("{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}", row.name, median, least, most, row.values.len(), row.unit);
+            let [median, min, max] = [0.5, 0.0, 1.0].map(|fraction| quantile(&mut row.values.clone(), fraction));
+            println!("{:<92} {:>12.2} {:>10.2} {:>10.2} {:>3}  {}", row.name, median, min, max, row.values.len(), row.unit);
         }
     }
 
+    /// Writes all values as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
         let document = json!({
@@ -95,8 +102,8 @@ impl Report {
     }
 }
 
-/// The value that this share (0 to 1) of them does not exceed; 0 of none. Sorts them.
-pub fn quantile(values: &mut [f64], share: f64) -> f64 {
+/// Sorts `values` and returns the quantile at `fraction` (0 to 1), or 0 if there are none.
+pub fn quantile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_by(f64::total_cmp);
-    values.get((values.len().saturating_sub(1) as f64 * share) as usize).copied().unwrap_or_default()
+    values.get((values.len().saturating_sub(1) as f64 * fraction) as usize).copied().unwrap_or_default()
 }

@@ -12,11 +12,15 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use piecework::client::kubeconfig::client_of;
+use piecework::client::kubeconfig::load_client;
 
 use crate::usage::memory_mib;
 
 /// Returns the `piecework` binary to measure: `$PIECEWORK_PROGRAM`, or the one next to this binary.
+///
+/// # Errors
+///
+/// Fails if the binary does not exist.
 pub fn find_binary() -> anyhow::Result<PathBuf> {
     let binary = match env::var_os("PIECEWORK_PROGRAM") {
         Some(path) => path.into(),
@@ -34,6 +38,10 @@ pub struct Server {
 
 impl Server {
     /// Starts a server on a free loopback port and waits until it is ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process cannot be spawned or exits before it is ready.
     pub fn start(binary: &Path, data_dir: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         let child = Command::new(binary)
             .args(["server", "--listen", "127.0.0.1:0", "--data-dir"])
@@ -51,8 +59,12 @@ impl Server {
     }
 
     /// Returns a client with its own TLS connection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kubeconfig cannot be loaded.
     pub async fn client(&self) -> anyhow::Result<kube::Client> {
-        client_of(&self.kubeconfig).await
+        load_client(&self.kubeconfig).await
     }
 
     pub fn pid(&self) -> u32 {

@@ -1,7 +1,7 @@
-//! CronJobs of every minute beside the other work: each keeps to its minute and to its limits.
+//! Runs every-minute CronJobs during a soak test.
 //!
-//! In: a client, a random choice. Out: CronJobs that come, change and go; the first law that is broken. Never: a Job of its own (the
-//! CronJobs make them).
+//! CronJobs are created, suspended and deleted at random. Each must keep to its schedule and its
+//! history limits.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,13 @@ use serde_json::json;
 use crate::audit;
 
 const NAMESPACE: &str = "cron";
-/// CronJobs that exist at the same time.
+/// Number of concurrent CronJobs.
 const COUNT: usize = 12;
-/// A Job of this minute is there so long after its begin at the latest; the machine is busy all the time.
-const LATEST: SignedDuration = SignedDuration::from_secs(90);
+/// The longest allowed delay after a scheduled time. Generous because the host is under constant
+/// load.
+const MAX_SCHEDULE_DELAY: SignedDuration = SignedDuration::from_secs(90);
 
+/// The CronJobs of a soak run.
 pub struct CronJobs {
     api: Api<CronJob>,
     jobs: Api<Job>,
@@ -37,28 +39,32 @@ pub struct CronJobs {
 }
 
 impl CronJobs {
-    pub async fn begin(client: &Client) -> Result<Self> {
+    pub async fn new(client: &Client) -> Result<Self> {
         let namespace: Namespace = serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
         Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
         let (api, jobs) = (Api::namespaced(client.clone(), NAMESPACE), Api::namespaced(client.clone(), NAMESPACE));
         Ok(CronJobs { api, jobs, created: 0 })
     }
 
-    /// Looks at all of them; then one may go, one may be suspended or go on, and new ones come.
-    pub async fn look(&mut self, random: &mut StdRng) -> Result<()> {
-        let there = self.api.list(&ListParams::default()).await?.items;
+    /// Checks every CronJob, randomly suspends, resumes or deletes one, and creates replacements.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails or an invariant is violated.
+    pub async fn step(&mut self, random: &mut StdRng) -> Result<()> {
+        let existing = self.api.list(&ListParams::default()).await?.items;
         let jobs = self.jobs.list(&ListParams::default()).await?.items;
-        for cron_job in &there {
-            holds(cron_job, &jobs, now())
+        for cron_job in &existing {
+            check_invariants(cron_job, &jobs, now())
                 .with_context(|| format!("CronJob {}: {}", cron_job.name_any(), json!([cron_job.spec, cron_job.status])))?;
         }
-        if let Some(cron_job) = there.iter().choose(random).filter(|_| random.random_bool(0.2)) {
+        if let Some(cron_job) = existing.iter().choose(random).filter(|_| random.random_bool(0.2)) {
             let suspended = cron_job.spec.suspend.unwrap_or(false);
             let change = json!({"spec": {"suspend": !suspended}});
             self.api.patch(&cron_job.name_any(), &PatchParams::default(), &Patch::Merge(change)).await?;
         }
-        let mut count = there.len();
-        if let Some(cron_job) = there.iter().choose(random).filter(|_| count == COUNT && random.random_bool(0.1)) {
+        let mut count = existing.len();
+        if let Some(cron_job) = existing.iter().choose(random).filter(|_| count == COUNT && random.random_bool(0.1)) {
             self.api.delete(&cron_job.name_any(), &DeleteParams::default()).await?;
             count -= 1;
         }
@@ -69,21 +75,25 @@ impl CronJobs {
         Ok(())
     }
 
-    /// With their Jobs and Pods.
-    pub async fn end(self) -> Result<()> {
+    /// Deletes all CronJobs with their Jobs and Pods.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn delete_all(self) -> Result<()> {
         self.api.delete_collection(&DeleteParams::background(), &ListParams::default()).await?;
         Ok(())
     }
 }
 
-#[allow(clippy::disallowed_methods)] // What is looked at is a real server, which has the real time.
+#[allow(clippy::disallowed_methods)] // The server under test uses the wall clock.
 fn now() -> Timestamp {
     Timestamp::now()
 }
 
 fn cron_job(number: usize, random: &mut StdRng) -> Result<CronJob> {
     let policy = *["Allow", "Forbid", "Replace"].choose(random).unwrap_or(&"Allow");
-    // The longest is still there when the next minute comes.
+    // The longest command overlaps the next scheduled time.
     let command = *["true", "sleep 20", "sleep 70", "exit 3"].choose(random).unwrap_or(&"true");
     let mut job = json!({"backoffLimit": 1, "template": {"spec": {
         "restartPolicy": "Never",
@@ -102,28 +112,28 @@ fn cron_job(number: usize, random: &mut StdRng) -> Result<CronJob> {
     }}))?)
 }
 
-/// One that runs has been scheduled in the last minute, and does not keep more ended Jobs than it may.
-fn holds(cron_job: &CronJob, jobs: &[Job], now: Timestamp) -> Result<()> {
+/// Checks that an active CronJob was scheduled recently and respects its history limits.
+fn check_invariants(cron_job: &CronJob, jobs: &[Job], now: Timestamp) -> Result<()> {
     let spec = &cron_job.spec;
     let status = cron_job.status.clone().unwrap_or_default();
     let changed = cron_job.metadata.managed_fields.iter().flatten().filter_map(|entry| entry.time.as_ref()).map(|time| time.0).max();
-    let known = [changed, cron_job.metadata.creation_timestamp.as_ref().map(|time| time.0), status.last_schedule_time.map(|time| time.0)];
-    let last = known.into_iter().flatten().max().unwrap_or(now);
-    // While a Job of `Forbid` runs, its CronJob lets the minutes pass.
-    let waits = spec.suspend == Some(true) || spec.concurrency_policy.as_deref() == Some("Forbid");
-    let late = now.duration_since(last) > LATEST + SignedDuration::from_mins(1);
-    ensure!(waits || !late, "nothing was scheduled since {last}");
-    let mut ended: BTreeMap<bool, i32> = BTreeMap::new();
-    let own = jobs.iter().filter(|job| job.owner_references().iter().any(|owner| Some(&owner.uid) == cron_job.metadata.uid.as_ref()));
-    for job in own.filter(|job| audit::has_ended(job) && job.metadata.deletion_timestamp.is_none()) {
-        *ended.entry(job.status.as_ref().is_some_and(|status| status.completion_time.is_some())).or_default() += 1;
+    let timestamps = [changed, cron_job.metadata.creation_timestamp.as_ref().map(|time| time.0), status.last_schedule_time.map(|time| time.0)];
+    let last = timestamps.into_iter().flatten().max().unwrap_or(now);
+    // With `Forbid`, scheduled times are skipped while a Job is running.
+    let may_skip = spec.suspend == Some(true) || spec.concurrency_policy.as_deref() == Some("Forbid");
+    let late = now.duration_since(last) > MAX_SCHEDULE_DELAY + SignedDuration::from_mins(1);
+    ensure!(may_skip || !late, "no Job was scheduled since {last}");
+    let mut finished: BTreeMap<bool, i32> = BTreeMap::new();
+    let owned = jobs.iter().filter(|job| job.owner_references().iter().any(|owner| Some(&owner.uid) == cron_job.metadata.uid.as_ref()));
+    for job in owned.filter(|job| audit::is_finished(job) && job.metadata.deletion_timestamp.is_none()) {
+        *finished.entry(job.status.as_ref().is_some_and(|status| status.completion_time.is_some())).or_default() += 1;
     }
     let limits = [(true, spec.successful_jobs_history_limit), (false, spec.failed_jobs_history_limit)];
     for (succeeded, limit) in limits {
-        let kept = ended.get(&succeeded).copied().unwrap_or(0);
-        // One that has ended in this very moment is not cleaned up yet; several can end at once.
-        let most = limit.unwrap_or(3) + 2;
-        ensure!(kept <= most, "{kept} Jobs are kept that have {}", if succeeded { "succeeded" } else { "failed" });
+        let kept = finished.get(&succeeded).copied().unwrap_or(0);
+        // Allow for Jobs that have just finished and are not cleaned up yet.
+        let max_kept = limit.unwrap_or(3) + 2;
+        ensure!(kept <= max_kept, "{kept} {} Jobs exceed the history limit", if succeeded { "succeeded" } else { "failed" });
     }
     Ok(())
 }

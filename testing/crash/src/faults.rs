@@ -1,6 +1,6 @@
-//! What the machine can do to a server: end it at a sync, let its disk fail for a while, set its clock.
+//! Builds the test-only `LD_PRELOAD` fault injection library (`faults.c`).
 //!
-//! In: a directory. Out: a library that is loaded into the server (`faults.c`). Never: a part in what is shipped.
+//! The library can kill a server at a sync, make its disk fail temporarily and shift its clock.
 
 use std::{
     fs,
@@ -12,8 +12,13 @@ use anyhow::{Context, Result, ensure};
 
 const SOURCE: &str = include_str!("faults.c");
 
-/// Builds the library with the machine's C compiler, which building the server needs too.
-pub fn library(directory: &Path) -> Result<PathBuf> {
+/// Compiles the library into `directory` and returns its path. Uses `cc`, which the server build
+/// already requires.
+///
+/// # Errors
+///
+/// Fails if the source cannot be written or compiled.
+pub fn build_library(directory: &Path) -> Result<PathBuf> {
     let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
     fs::write(&source, SOURCE)?;
     let output = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(&source).output().context("run cc")?;
@@ -27,23 +32,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dies_at_its_moment() {
+    fn kills_process_at_selected_sync() {
         let directory = std::env::temp_dir().join(format!("piecework-faults-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        let library = library(&directory).unwrap();
-        // `dd` syncs its file once; a shell before it would be the process that is meant.
-        let synced = |when: &str, file: &str| {
+        let library = build_library(&directory).unwrap();
+        // `dd` syncs its file once. Run it directly, or the library would target the parent shell.
+        let survives = |trigger: &str, file: &str| {
             let target = directory.join(file);
             let status = Command::new("dd")
                 .args(["if=/dev/null", "conv=fsync", &format!("of={}", target.display())])
                 .env("LD_PRELOAD", &library)
-                .env("PIECEWORK_DIES", when)
+                .env("PIECEWORK_DIES", trigger)
                 .output()
                 .unwrap()
                 .status;
             status.success()
         };
-        let outcome = [synced("before 1 *", "a"), synced("after 1 */b", "b"), synced("before 2 *", "c"), synced("before 1 */b", "d")];
+        let outcome = [survives("before 1 *", "a"), survives("after 1 */b", "b"), survives("before 2 *", "c"), survives("before 1 */b", "d")];
         fs::remove_dir_all(&directory).unwrap();
         assert_eq!(outcome, [false, false, true, true]);
     }

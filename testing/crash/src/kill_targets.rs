@@ -1,6 +1,7 @@
-//! Who can be killed beside server and agent: the spawner, the shims of containers.
+//! Kills the spawner and container shims.
 //!
-//! In: the node's data directory and its agent's process. Out: processes killed. Never: a process of anybody else.
+//! Processes are found through the node's data directory and the agent's children, so unrelated
+//! processes are never signalled.
 
 use std::{
     collections::BTreeSet,
@@ -18,11 +19,15 @@ use piecework_runtime::linux::{
 };
 use rand::{Rng, rngs::StdRng};
 
-/// Kills each shim with this probability; the uids of the Pods whose containers are lost with them.
+/// Kills each shim with the given probability and returns the UIDs of the affected Pods.
+///
+/// # Errors
+///
+/// Fails if a signal cannot be sent.
 pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<BTreeSet<String>> {
     let mut lost = BTreeSet::new();
     for (_, shim) in claims(data) {
-        // A shim serves one container after the other: which ones it has had is certain only while it stands still.
+        // Shims are reused, so stop the shim before listing the containers that it has claimed.
         if random.random_bool(probability) && shim.signal(libc::SIGSTOP)? {
             lost.extend(claims(data).filter(|(_, claimant)| *claimant == shim).map(|(pod, _)| pod));
             shim.signal(libc::SIGKILL)?;
@@ -31,19 +36,23 @@ pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<
     Ok(lost)
 }
 
-/// For each container the uid of its Pod, and its shim.
+/// Returns the Pod UID and shim of every container.
 fn claims(data: &Path) -> impl Iterator<Item = (String, ProcessIdentity)> {
     let entries = |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().flatten();
     entries(Directories::new(data.join("runtime")).sandboxes()).flat_map(move |sandbox| {
         entries(sandbox.path().join(CONTAINERS)).filter_map(move |container| {
-            // Gone, or not claimed yet: a moment like any other.
+            // The container may already be gone, or not claimed yet.
             let Ok(Some(Claim::Shim(shim))) = records::read(&container.path().join(records::SHIM)) else { return None };
             Some((sandbox.file_name().to_string_lossy().into_owned(), shim))
         })
     })
 }
 
-/// Kills the process that shims are forked from; whether there was one.
+/// Kills the spawner of process `parent` and returns whether there was one.
+///
+/// # Errors
+///
+/// Fails if `parent` has exited or the signal cannot be sent.
 pub fn kill_spawner(parent: u32) -> Result<bool> {
     let children = |task: &fs::DirEntry| fs::read_to_string(task.path().join("children")).unwrap_or_default();
     let tasks: String = fs::read_dir(format!("/proc/{parent}/task"))?.flatten().map(|task| children(&task)).collect();

@@ -1,26 +1,28 @@
-//! What a server whose Pods are all gone has left on the machine.
-//!
-//! In: its data directory. Out: an error with a line for each thing that should not be there. Never: changes anything.
+//! Detects host resources that a server leaked after all of its Pods were deleted.
 
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 use piecework_runtime::linux::state::{directories::Directories, leftovers};
 
-/// Directories that hold something for each Pod, below the data directory.
-const OF_PODS: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "node/logs", "node/pods", "node/memory"];
+/// Directories with per-Pod entries, relative to the data directory.
+const PER_POD_DIRECTORIES: &[&str] = &["runtime/live", "runtime/intents", "runtime/roots", "node/logs", "node/pods", "node/memory"];
 
-/// An error that names everything that is left. The server has been stopped.
-pub fn none(data: &Path) -> Result<()> {
+/// Checks that a stopped server left nothing behind.
+///
+/// # Errors
+///
+/// Returns an error that lists every leaked resource.
+pub fn check(data: &Path) -> Result<()> {
     let directories = Directories::new(fs::canonicalize(data.join("runtime"))?);
-    let mut found = leftovers::of(&directories);
-    // Where there is no `nft`, the server has made no table.
+    let mut leaks = leftovers::list(&directories);
+    // Without `nft`, the server cannot have created a table.
     let tables = Command::new("nft").args(["list", "tables"]).output().map(|output| output.stdout).unwrap_or_default();
-    found.extend(String::from_utf8_lossy(&tables).lines().filter(|line| line.contains(&directories.nft_table())).map(str::to_owned));
-    for name in OF_PODS {
+    leaks.extend(String::from_utf8_lossy(&tables).lines().filter(|line| line.contains(&directories.nft_table())).map(str::to_owned));
+    for name in PER_POD_DIRECTORIES {
         let entries = fs::read_dir(data.join(name)).into_iter().flatten().flatten();
-        found.extend(entries.map(|entry| entry.path().display().to_string()));
+        leaks.extend(entries.map(|entry| entry.path().display().to_string()));
     }
-    ensure!(found.is_empty(), "left on the machine:\n  {}", found.join("\n  "));
+    ensure!(leaks.is_empty(), "leaked on the host:\n  {}", leaks.join("\n  "));
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! What the server has acknowledged, and whether it is still true after a crash.
+//! Tracks acknowledged writes and verifies that they survive a crash.
 //!
-//! In: every write, before it is sent and after it was answered. Out: a contradiction, if there is one. Never: claims anything about an
-//! answer that did not come.
+//! Every write is recorded before it is sent and again when it is acknowledged. A write without a
+//! response may or may not have been applied.
 
 use std::collections::BTreeMap;
 
@@ -10,59 +10,68 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 
 use crate::workload::Shape;
 
-/// One Job as its client knows it.
+/// The client's view of one Job.
 #[derive(Debug, Clone)]
 pub struct Entry {
     pub shape: Shape,
-    /// Known once a creation was acknowledged, or its Job was seen.
+    /// Set once the creation was acknowledged or the Job was observed.
     pub uid: Option<String>,
     pub deletion: Deletion,
 }
 
+/// The progress of a Job's deletion, as seen by the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deletion {
     None,
-    Asked,
+    Requested,
     Acknowledged,
 }
 
+/// The writes that the client has sent, and which of them were acknowledged.
 #[derive(Default)]
 pub struct Ledger {
     pub jobs: BTreeMap<String, Entry>,
-    /// The last number that was written into the ConfigMap, and the last that was acknowledged.
+    /// The last counter value sent to the ConfigMap.
     pub sent: u64,
+    /// The last counter value that the server acknowledged.
     pub acknowledged: u64,
 }
 
-/// The key of the number in the ConfigMap.
-pub const NUMBER: &str = "number";
+/// The ConfigMap key of the counter.
+pub const COUNTER_KEY: &str = "number";
 
 impl Ledger {
-    /// Compares with what is there. Jobs whose creation was not acknowledged are taken in, or forgotten.
-    pub fn compare(&mut self, jobs: &[Job], counter: Option<&ConfigMap>) -> Result<()> {
-        let number = counter.and_then(|map| map.data.as_ref()?.get(NUMBER)?.parse().ok()).unwrap_or(0);
+    /// Verifies the server's state. Unacknowledged creations are kept if the Job exists and dropped
+    /// otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the state contradicts an acknowledged write or contains an unknown Job.
+    pub fn verify(&mut self, jobs: &[Job], counter: Option<&ConfigMap>) -> Result<()> {
+        let number = counter.and_then(|map| map.data.as_ref()?.get(COUNTER_KEY)?.parse().ok()).unwrap_or(0);
         if !(self.acknowledged..=self.sent).contains(&number) {
-            bail!("the ConfigMap says {number}; {} was acknowledged and {} sent", self.acknowledged, self.sent);
+            bail!("the counter is {number}, but {} was acknowledged and {} sent", self.acknowledged, self.sent);
         }
-        let mut there: BTreeMap<&str, &Job> = jobs.iter().filter_map(|job| Some((job.metadata.name.as_deref()?, job))).collect();
+        let mut existing: BTreeMap<&str, &Job> = jobs.iter().filter_map(|job| Some((job.metadata.name.as_deref()?, job))).collect();
         let mut forgotten = Vec::new();
         for (name, entry) in &mut self.jobs {
-            let Some(job) = there.remove(name.as_str()) else {
-                ensure!(entry.uid.is_none() || entry.deletion != Deletion::None, "Job {name} was acknowledged, and is gone: {entry:?}");
+            let Some(job) = existing.remove(name.as_str()) else {
+                ensure!(entry.uid.is_none() || entry.deletion != Deletion::None, "acknowledged Job {name} is missing: {entry:?}");
                 forgotten.push(name.clone());
                 continue;
             };
             let uid = job.metadata.uid.clone();
-            ensure!(entry.uid.is_none() || entry.uid == uid, "Job {name} is another one: {uid:?}, not {entry:?}");
+            ensure!(entry.uid.is_none() || entry.uid == uid, "Job {name} has UID {uid:?}, expected {entry:?}");
             entry.uid = uid;
-            let leaving = job.metadata.deletion_timestamp.is_some();
-            ensure!(leaving || entry.deletion != Deletion::Acknowledged, "the deletion of Job {name} was acknowledged, and it is there");
-            if leaving && entry.deletion == Deletion::Asked {
-                // Only the answer was lost. Nobody asks again, and the Job would be waited for after it has gone.
+            let terminating = job.metadata.deletion_timestamp.is_some();
+            ensure!(terminating || entry.deletion != Deletion::Acknowledged, "Job {name} still exists after its deletion was acknowledged");
+            if terminating && entry.deletion == Deletion::Requested {
+                // Only the response was lost. The deletion is not retried, so without this the
+                // client would wait forever for the deleted Job.
                 entry.deletion = Deletion::Acknowledged;
             }
         }
-        ensure!(there.is_empty(), "nobody created {:?}", there.keys());
+        ensure!(existing.is_empty(), "unknown Jobs: {:?}", existing.keys());
         forgotten.iter().for_each(|name| drop(self.jobs.remove(name)));
         Ok(())
     }
@@ -76,47 +85,47 @@ mod tests {
     use super::*;
 
     #[test]
-    fn contradictions_are_found() {
-        use Deletion::{Acknowledged, Asked, None as Never};
-        /// Uid, and whether it is being deleted.
-        type There = Option<(&'static str, bool)>;
-        // (acknowledged uid, deletion, what is there, whether that can be)
-        let rows: &[(Option<&str>, Deletion, There, bool)] = &[
+    fn detects_contradictions() {
+        use Deletion::{Acknowledged, Requested, None as Never};
+        /// The UID, and whether the Job is terminating.
+        type ExistingJob = Option<(&'static str, bool)>;
+        // (acknowledged UID, deletion, existing Job, is consistent)
+        let rows: &[(Option<&str>, Deletion, ExistingJob, bool)] = &[
             (Some("a"), Never, Some(("a", false)), true),
             (Some("a"), Never, None, false),
             (Some("a"), Never, Some(("b", false)), false),
             (None, Never, None, true),
             (None, Never, Some(("a", false)), true),
-            (Some("a"), Asked, None, true),
-            (Some("a"), Asked, Some(("a", false)), true),
+            (Some("a"), Requested, None, true),
+            (Some("a"), Requested, Some(("a", false)), true),
             (Some("a"), Acknowledged, Some(("a", false)), false),
             (Some("a"), Acknowledged, Some(("a", true)), true),
             (Some("a"), Acknowledged, None, true),
         ];
         for row in rows {
-            let (uid, deletion, there, holds) = row;
+            let (uid, deletion, existing, is_consistent) = row;
             let mut ledger = Ledger::default();
             ledger.jobs.insert("j".into(), Entry { shape: Shape::Plain, uid: uid.map(Into::into), deletion: *deletion });
-            let jobs: Vec<Job> = there
+            let jobs: Vec<Job> = existing
                 .iter()
-                .map(|(uid, leaving)| {
+                .map(|(uid, terminating)| {
                     let mut job = json!({"metadata": {"name": "j", "uid": uid}});
-                    if *leaving {
+                    if *terminating {
                         job["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
                     }
                     serde_json::from_value(job).unwrap()
                 })
                 .collect();
-            assert_eq!(ledger.compare(&jobs, None).is_ok(), *holds, "{row:?}");
+            assert_eq!(ledger.verify(&jobs, None).is_ok(), *is_consistent, "{row:?}");
         }
     }
 
     #[test]
-    fn a_number_may_only_be_one_that_was_sent_and_not_older_than_acknowledged() {
-        for (number, holds) in [(2, false), (3, true), (4, true), (5, false)] {
+    fn counter_must_be_between_acknowledged_and_sent() {
+        for (number, is_consistent) in [(2, false), (3, true), (4, true), (5, false)] {
             let mut ledger = Ledger { sent: 4, acknowledged: 3, ..Ledger::default() };
-            let map = serde_json::from_value(json!({"data": {NUMBER: number.to_string()}})).unwrap();
-            assert_eq!(ledger.compare(&[], Some(&map)).is_ok(), holds, "{number}");
+            let map = serde_json::from_value(json!({"data": {COUNTER_KEY: number.to_string()}})).unwrap();
+            assert_eq!(ledger.verify(&[], Some(&map)).is_ok(), is_consistent, "{number}");
         }
     }
 }

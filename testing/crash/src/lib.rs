@@ -1,15 +1,15 @@
-//! Crashes of a real server with real containers: nothing acknowledged is lost, nothing runs twice, nothing is left.
+//! Crash tests for a real server with real containers. They verify that no acknowledged write is
+//! lost, no container runs twice and nothing leaks.
 //!
-//! In: the built binary, an image layout, a seed. Out: what was done, or the first law that was broken, with the objects that show it.
-//! Never: kills a process that does not belong to its own data directory; waits for time where there is an event.
+//! Each round submits a mixed workload (`workload`) while finished Jobs are audited (`audit`) and
+//! deleted. Then either a process is killed at a random time (`kill_targets`) or the server crashes
+//! at a named point (`points`). After the restart (`process`), every acknowledged write must be
+//! present (`ledger`). The workload also runs a CronJob (`scheduled_runs`) and detaches Pods from
+//! their Jobs (`orphans`). Finally everything is deleted and the host is checked for leaks
+//! (`leaks`). Only processes that belong to the run's data directory are killed.
 //!
-//! A round is: a mixed workload (`workload`) comes in through the API while Jobs that have ended are audited (`audit`) and deleted; at a
-//! random moment somebody is killed (`kill_targets`), or the server dies at a named one (`points`); the server comes back (`process`), and what
-//! it had acknowledged is there (`ledger`). Beside the Jobs a CronJob runs (`scheduled_runs`), and Pods are taken from their Jobs (`orphans`). At
-//! the end everything is deleted, and the machine is as it was (`leaks`).
-//!
-//! A soak (`soak`) is the same user and the same audit without any crash, for a long time, with CronJobs beside it (`cron_jobs`): what the
-//! server holds must not grow (`resource_usage`).
+//! A soak test (`soak`) runs the same workload and audit for a long time, without crashes and with
+//! additional CronJobs (`cron_jobs`). The server's resource usage must not grow (`resource_usage`).
 
 mod audit;
 mod cron_jobs;
@@ -30,20 +30,20 @@ mod workload;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-pub use points::{Files, Point};
+pub use points::{SyncTarget, CrashPoint};
 pub use rounds::run;
-pub use user::Work;
+pub use user::WorkloadStats;
 
-/// What to run.
+/// Options of a crash or soak run.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The `piecework` binary.
     pub program: PathBuf,
     /// An OCI layout with the image `busybox`.
     pub image: PathBuf,
-    /// An empty directory: data, evidence and the server's log go there.
+    /// An empty directory for the data, the evidence files and the logs.
     pub directory: PathBuf,
-    /// Decides what is created, who is killed, and when.
+    /// Seeds the workload and the choice and timing of kills.
     pub seed: u64,
 }
 
@@ -56,22 +56,22 @@ impl Options {
 
 /// Where the node agent runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Agent {
-    /// It dies with the server.
+pub enum AgentMode {
+    /// Inside the server process.
     InServer,
-    /// `piecework agent`: either outlives the other.
-    Apart,
+    /// In a separate `piecework agent` process.
+    Separate,
 }
 
-/// What was done.
+/// Statistics of a crash run.
 #[derive(Debug, Clone, Default)]
 pub struct Summary {
     pub rounds: u32,
-    pub work: Work,
+    pub work: WorkloadStats,
     pub servers_killed: usize,
-    /// Of these, at each named point that they have.
-    pub at_points: BTreeMap<Point, usize>,
-    /// Without their server.
+    /// Server crashes per named crash point, included in `servers_killed`.
+    pub crashes_by_point: BTreeMap<CrashPoint, usize>,
+    /// Kills of a separate agent process.
     pub agents_killed: usize,
     pub spawners_killed: usize,
     pub shims_killed: usize,
@@ -79,12 +79,12 @@ pub struct Summary {
 
 impl std::fmt::Display for Summary {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Summary { rounds, work, servers_killed, agents_killed, spawners_killed, shims_killed, at_points } = self;
-        let (named, least) = (at_points.values().sum::<usize>(), at_points.values().min().unwrap_or(&0));
+        let Summary { rounds, work, servers_killed, agents_killed, spawners_killed, shims_killed, crashes_by_point } = self;
+        let (named, min_per_point) = (crashes_by_point.values().sum::<usize>(), crashes_by_point.values().min().unwrap_or(&0));
         write!(
             formatter,
-            "{rounds} rounds: {servers_killed} servers ({named} at {} named points, at least {least} at each), ",
-            at_points.len()
+            "{rounds} rounds: {servers_killed} servers ({named} at {} named points, at least {min_per_point} at each), ",
+            crashes_by_point.len()
         )?;
         write!(formatter, "{agents_killed} agents, {spawners_killed} spawners, {shims_killed} shims killed; {work}")
     }

@@ -1,111 +1,113 @@
-//! Named moments to die at: right before and right after each kind of sync, and after the stages of the plans of Jobs and CronJobs.
+//! Named crash points: before and after each kind of sync, and after each stage of a Job or CronJob
+//! plan.
 //!
-//! In: a point, and at which time of passing it. Out: the environment of a server that dies there. Never: a point that the workload may
-//! not get to: the round would last for ever.
+//! The workload must reach every listed point, or the round would never finish.
 
 use std::{ffi::OsString, fmt, path::Path};
 
 use rand::{Rng, rngs::StdRng};
 
+/// A point at which the server can be made to crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Point {
-    BeforeSync(Files),
-    AfterSync(Files),
+pub enum CrashPoint {
+    BeforeSync(SyncTarget),
+    AfterSync(SyncTarget),
     /// The name of a `reconcile::job::Stage`.
     AfterStage(&'static str),
-    /// The name of a `reconcile::cron::Stage`, or `CreateJob`: in the middle of `Start`.
+    /// The name of a `reconcile::cron::Stage`, or `CreateJob`, which is in the middle of `Start`.
     AfterCronJobStage(&'static str),
 }
 
-/// Whose syncs are counted.
+/// The files whose syncs are counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Files {
-    /// The first syncs of a server are of its start: keys, directories, the kubeconfig.
+pub enum SyncTarget {
+    /// Any file. The first syncs happen during startup: keys, directories and the kubeconfig.
     Any,
-    /// The store's write-ahead log: commits.
+    /// The store's write-ahead log, synced on commit.
     Log,
-    /// The store's file: checkpoints.
+    /// The store's database file, synced at checkpoints.
     Database,
-    /// That a container may have run.
+    /// The intent records, which mark that a container may have run.
     Intents,
 }
 
-const ALL: [Point; 19] = [
-    Point::AfterSync(Files::Log),
-    Point::AfterStage("CreatePods"),
-    Point::BeforeSync(Files::Intents),
-    Point::AfterCronJobStage("CreateJob"),
-    Point::BeforeSync(Files::Any),
-    Point::AfterStage("WriteStatus"),
-    Point::AfterSync(Files::Database),
-    Point::AfterStage("AdoptPods"),
-    Point::AfterCronJobStage("Start"),
-    Point::BeforeSync(Files::Log),
-    Point::AfterStage("RemoveFinalizers"),
-    Point::AfterSync(Files::Intents),
-    Point::AfterCronJobStage("WriteStatus"),
-    Point::AfterSync(Files::Any),
-    Point::AfterStage("ReleasePods"),
-    Point::AfterStage("DeletePods"),
-    Point::BeforeSync(Files::Database),
-    Point::AfterCronJobStage("DeleteHistory"),
-    Point::AfterCronJobStage("DeleteJobs"),
+const ALL: [CrashPoint; 19] = [
+    CrashPoint::AfterSync(SyncTarget::Log),
+    CrashPoint::AfterStage("CreatePods"),
+    CrashPoint::BeforeSync(SyncTarget::Intents),
+    CrashPoint::AfterCronJobStage("CreateJob"),
+    CrashPoint::BeforeSync(SyncTarget::Any),
+    CrashPoint::AfterStage("WriteStatus"),
+    CrashPoint::AfterSync(SyncTarget::Database),
+    CrashPoint::AfterStage("AdoptPods"),
+    CrashPoint::AfterCronJobStage("Start"),
+    CrashPoint::BeforeSync(SyncTarget::Log),
+    CrashPoint::AfterStage("RemoveFinalizers"),
+    CrashPoint::AfterSync(SyncTarget::Intents),
+    CrashPoint::AfterCronJobStage("WriteStatus"),
+    CrashPoint::AfterSync(SyncTarget::Any),
+    CrashPoint::AfterStage("ReleasePods"),
+    CrashPoint::AfterStage("DeletePods"),
+    CrashPoint::BeforeSync(SyncTarget::Database),
+    CrashPoint::AfterCronJobStage("DeleteHistory"),
+    CrashPoint::AfterCronJobStage("DeleteJobs"),
 ];
 
-/// All that a server gets to. One without an agent starts no containers.
-pub fn of_server(has_agent: bool) -> Vec<Point> {
-    let is_agents = |point: &Point| matches!(point, Point::BeforeSync(Files::Intents) | Point::AfterSync(Files::Intents));
-    ALL.into_iter().filter(|point| has_agent || !is_agents(point)).collect()
+/// Returns the points that a server can reach. Without an agent it writes no intent records.
+pub fn reachable(has_agent: bool) -> Vec<CrashPoint> {
+    let needs_agent = |point: &CrashPoint| matches!(point, CrashPoint::BeforeSync(SyncTarget::Intents) | CrashPoint::AfterSync(SyncTarget::Intents));
+    ALL.into_iter().filter(|point| has_agent || !needs_agent(point)).collect()
 }
 
-/// The n-th time that a server passes a point, from 1 on.
+/// Crashes the server the n-th time (1-based) that it passes a point.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment(Point, u32);
+pub struct CrashTrigger(CrashPoint, u32);
 
-impl Moment {
-    /// Within about a second of work.
-    pub fn choose(point: Point, random: &mut StdRng) -> Self {
-        let latest = match point {
-            Point::BeforeSync(files) | Point::AfterSync(files) => match files {
-                Files::Any => 16,
-                Files::Log => 60,
-                // The first is of the recovery from the crash before.
-                Files::Database => 3,
-                Files::Intents => 10,
+impl CrashTrigger {
+    /// Picks an occurrence that is reached within about a second of load.
+    pub fn choose(point: CrashPoint, random: &mut StdRng) -> Self {
+        let max_occurrence = match point {
+            CrashPoint::BeforeSync(files) | CrashPoint::AfterSync(files) => match files {
+                SyncTarget::Any => 16,
+                SyncTarget::Log => 60,
+                // The first sync belongs to the recovery from the previous crash.
+                SyncTarget::Database => 3,
+                SyncTarget::Intents => 10,
             },
-            Point::AfterStage("DeletePods" | "AdoptPods" | "ReleasePods") | Point::AfterCronJobStage(_) => 1,
-            Point::AfterStage(_) => 10,
+            CrashPoint::AfterStage("DeletePods" | "AdoptPods" | "ReleasePods") | CrashPoint::AfterCronJobStage(_) => 1,
+            CrashPoint::AfterStage(_) => 10,
         };
-        Moment(point, random.random_range(1..=latest))
+        CrashTrigger(point, random.random_range(1..=max_occurrence))
     }
 
-    /// `library`: that of `faults`. Stages need a binary built with the `crash-points` feature.
+    /// Returns the environment that arms the trigger. `library` is the fault injection library.
+    /// Stage points need a binary built with the `crash-points` feature.
     pub fn environment(self, library: &Path) -> [(&'static str, OsString); 2] {
-        let Moment(point, number) = self;
+        let CrashTrigger(point, number) = self;
         let (side, files) = match point {
-            Point::BeforeSync(files) => ("before", files),
-            Point::AfterSync(files) => ("after", files),
-            Point::AfterStage(stage) => return after_stage("job", stage, number),
-            Point::AfterCronJobStage(stage) => return after_stage("cronjob", stage, number),
+            CrashPoint::BeforeSync(files) => ("before", files),
+            CrashPoint::AfterSync(files) => ("after", files),
+            CrashPoint::AfterStage(stage) => return after_stage("job", stage, number),
+            CrashPoint::AfterCronJobStage(stage) => return after_stage("cronjob", stage, number),
         };
         let paths = match files {
-            Files::Any => "*",
-            Files::Log => "*/store.db-wal",
-            Files::Database => "*/store.db",
-            Files::Intents => "*/runtime/intents*",
+            SyncTarget::Any => "*",
+            SyncTarget::Log => "*/store.db-wal",
+            SyncTarget::Database => "*/store.db",
+            SyncTarget::Intents => "*/runtime/intents*",
         };
         [("LD_PRELOAD", library.into()), ("PIECEWORK_DIES", format!("{side} {number} {paths}").into())]
     }
 }
 
-/// `controller`: its module.
+/// `controller` is the name of the controller's module.
 fn after_stage(controller: &str, stage: &str, number: u32) -> [(&'static str, OsString); 2] {
     let filter = format!("warn,piecework=info,kube_client=off,piecework_controllers::{controller}::applier=trace");
     [("RUST_LOG", filter.into()), ("PIECEWORK_DIES_AFTER_STAGE", format!("{number} {stage}").into())]
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for CrashTrigger {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{:?}, number {}", self.0, self.1)
+        write!(formatter, "{:?}, occurrence {}", self.0, self.1)
     }
 }

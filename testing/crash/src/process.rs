@@ -1,6 +1,5 @@
-//! A server or an agent as a process that can be killed and started again over the same data.
-//!
-//! In: binary and data directory. Out: a process that is ready; clients. Never: outlives its owner.
+//! Server and agent processes that can be killed and restarted on the same data directory. A
+//! process is killed when its handle is dropped.
 
 use std::{
     ffi::OsString,
@@ -17,25 +16,30 @@ use tokio::{
     process::{Child, ChildStdout, Command},
 };
 
-use crate::{Agent, Options, wait::STUCK};
+use crate::{AgentMode, Options, wait::STALL_TIMEOUT};
 
-/// For a server that has to come back at the same address: the kernel gives none of these to a client meanwhile.
+/// Ports for a server that must restart at the same address. They are below the ephemeral range, so
+/// no client takes one in between.
 const FIXED_PORTS: std::ops::Range<u16> = 21_000..22_000;
 
-/// How the processes of a run are started.
+/// Starts the processes of a run.
 pub struct Launcher {
     options: Options,
-    /// Where an agent that is apart finds the server.
+    /// The server's fixed address, if the agent is a separate process.
     address: Option<String>,
 }
 
 impl Launcher {
-    /// Imports the image.
-    pub fn new(options: &Options, agent: Agent) -> Result<Self> {
+    /// Creates a launcher and imports the image.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port is free or the import fails.
+    pub fn new(options: &Options, agent: AgentMode) -> Result<Self> {
         let free = |port| TcpListener::bind(("127.0.0.1", port)).and_then(|listener| listener.local_addr()).ok();
         let address = match agent {
-            Agent::InServer => None,
-            Agent::Apart => Some(FIXED_PORTS.into_iter().find_map(free).context("no port is free")?.to_string()),
+            AgentMode::InServer => None,
+            AgentMode::Separate => Some(FIXED_PORTS.into_iter().find_map(free).context("no port is free")?.to_string()),
         };
         let launcher = Launcher { options: options.clone(), address };
         launcher.output(&["image".into(), "import".into(), "--data-dir".into(), launcher.node_data().into(), (&options.image).into()])?;
@@ -47,16 +51,25 @@ impl Launcher {
         if self.address.is_some() { self.options.directory.join("agent") } else { self.options.data() }
     }
 
-    /// Does not wait until it is ready.
-    pub fn server(&self, environment: impl IntoIterator<Item = (&'static str, OsString)>) -> Result<Process> {
+    /// Starts a server without waiting for it to be ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process cannot be spawned.
+    pub fn spawn_server(&self, environment: impl IntoIterator<Item = (&'static str, OsString)>) -> Result<Process> {
         let mut command = Command::new(&self.options.program);
         command.args(["server", "--listen", self.address.as_deref().unwrap_or("127.0.0.1:0"), "--data-dir"]).arg(self.options.data());
         command.args(self.address.as_ref().map(|_| "--no-agent")).envs(environment);
         self.spawn("server", command)
     }
 
-    /// For a server that runs; None if that has its own. Does not wait until it is ready.
-    pub fn agent(&self) -> Result<Option<Process>> {
+    /// Starts an agent for the running server without waiting for it to be ready. Returns `None` if
+    /// the agent runs inside the server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the join token cannot be created or the process cannot be spawned.
+    pub fn spawn_agent(&self) -> Result<Option<Process>> {
         let Some(address) = &self.address else { return Ok(None) };
         let token = self.options.directory.join("token");
         if !token.exists() {
@@ -68,7 +81,11 @@ impl Launcher {
         self.spawn("agent", command).map(Some)
     }
 
-    /// Of a server that is ready.
+    /// Returns a client for the server, which must be ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kubeconfig is missing or invalid.
     pub async fn client(&self) -> Result<kube::Client> {
         let path = self.options.data().join("kubeconfig");
         let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
@@ -80,7 +97,7 @@ impl Launcher {
         let log = OpenOptions::new().create(true).append(true).open(self.options.directory.join(format!("{name}.log")))?;
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
         let mut child = command.spawn().with_context(|| format!("start {}", self.options.program.display()))?;
-        let output = BufReader::new(child.stdout.take().context("a process has an output")?);
+        let output = BufReader::new(child.stdout.take().context("stdout is not piped")?);
         Ok(Process { name, child, output })
     }
 
@@ -92,6 +109,7 @@ impl Launcher {
     }
 }
 
+/// A running server or agent.
 pub struct Process {
     name: &'static str,
     child: Child,
@@ -99,40 +117,56 @@ pub struct Process {
 }
 
 impl Process {
-    /// Returns when it says that it is ready. An end before that is an error.
-    pub async fn ready(&mut self) -> Result<()> {
+    /// Waits for the process to report that it is ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a timeout or if the process exits first.
+    pub async fn wait_ready(&mut self) -> Result<()> {
         let (name, mut line) = (self.name, String::new());
-        tokio::time::timeout(STUCK, self.output.read_line(&mut line))
+        tokio::time::timeout(STALL_TIMEOUT, self.output.read_line(&mut line))
             .await
-            .with_context(|| format!("the {name} does not become ready"))??;
+            .with_context(|| format!("timed out waiting for the {name} to become ready"))??;
         if !line.starts_with("ready: ") {
-            bail!("the {name} ended before it was ready: {}", self.child.wait().await?);
+            bail!("the {name} exited before it was ready: {}", self.child.wait().await?);
         }
         Ok(())
     }
 
     pub fn pid(&self) -> Result<u32> {
-        self.child.id().with_context(|| format!("the {} has ended by itself", self.name))
+        self.child.id().with_context(|| format!("the {} exited unexpectedly", self.name))
     }
 
-    /// Returns when it has died of SIGKILL; any other end is an error.
-    pub async fn died(&mut self) -> Result<()> {
+    /// Waits for the process to be killed by SIGKILL.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it exits in any other way.
+    pub async fn wait_killed(&mut self) -> Result<()> {
         let status = self.child.wait().await?;
-        ensure!(status.signal() == Some(libc::SIGKILL), "the {} ended with {status}", self.name);
+        ensure!(status.signal() == Some(libc::SIGKILL), "the {} exited with {status}", self.name);
         Ok(())
     }
 
-    /// `kill -9`. An end before that is an error.
+    /// Sends SIGKILL and waits for the exit.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process had already exited.
     pub async fn kill(mut self) -> Result<()> {
         self.child.start_kill()?;
-        self.died().await
+        self.wait_killed().await
     }
 
-    /// SIGTERM, and a clean exit.
+    /// Sends SIGTERM and waits for the exit.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the process exits successfully.
     pub async fn stop(mut self) -> Result<()> {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(self.pid()?.cast_signed()), nix::sys::signal::Signal::SIGTERM)?;
         let status = self.child.wait().await?;
-        ensure!(status.success(), "the {} ended with {status} after SIGTERM", self.name);
+        ensure!(status.success(), "the {} exited with {status} after SIGTERM", self.name);
         Ok(())
     }
 }

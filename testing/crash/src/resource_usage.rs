@@ -1,47 +1,53 @@
-//! What a running server holds: memory, file descriptors, threads, its store. In a long run none of them may grow.
-//!
-//! In: the server's process and data directory; samples over time. Out: numbers, and what has grown. Never: a verdict on a run that is too
-//! short for one.
+//! Samples a server's memory, file descriptors, threads and store size, and detects growth over a
+//! long run.
 
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-/// History is kept for ten minutes, so the store grows for that long at least.
-pub const SHORTEST: Duration = Duration::from_secs(1200);
-/// By how much the last quarter may exceed the one before.
+/// The shortest run in which growth is checked. The store keeps ten minutes of history, so it grows
+/// for at least that long.
+pub const MIN_DURATION: Duration = Duration::from_secs(1200);
+/// The factor by which the last quarter of a run may exceed the third.
 const TOLERANCE: f64 = 1.02;
 
+/// The server's resource usage at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Sample {
     pub seconds: f64,
-    /// Anonymous memory, MiB: program text comes and goes with the machine's needs.
+    /// Anonymous memory in MiB. File-backed pages are excluded because the kernel reclaims them at
+    /// will.
     pub memory: f64,
     pub descriptors: f64,
     pub threads: f64,
-    /// MiB.
+    /// Store size in MiB.
     pub store: f64,
 }
 
-/// A name, how to read it, and what may come and go whatever happened before.
-type Quantity = (&'static str, fn(&Sample) -> f64, f64);
-const QUANTITIES: [Quantity; 4] = [
+/// A metric's name, accessor and absolute tolerance.
+type Metric = (&'static str, fn(&Sample) -> f64, f64);
+const METRICS: [Metric; 4] = [
     ("MiB of memory", |sample| sample.memory, 4.0),
     ("file descriptors", |sample| sample.descriptors, 16.0),
     ("threads", |sample| sample.threads, 8.0),
     ("MiB of store", |sample| sample.store, 8.0),
 ];
 
-pub fn look(pid: u32, data: &Path, since_start: Duration) -> Result<Sample> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the server has ended")?;
+/// Samples the server's resource usage.
+///
+/// # Errors
+///
+/// Fails if the server has exited or its store directory is unreadable.
+pub fn take_sample(pid: u32, data: &Path, since_start: Duration) -> Result<Sample> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the server has exited")?;
     let field = |name: &str| -> Result<f64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name} in /proc/{pid}/status"))?;
         Ok(line.trim().trim_end_matches(" kB").parse()?)
     };
     let mut store = 0;
     for entry in fs::read_dir(data.join("store"))? {
-        // SQLite's side files come and go.
+        // SQLite's auxiliary files may disappear at any time.
         store += entry?.metadata().map_or(0, |metadata| metadata.len());
     }
     Ok(Sample {
@@ -53,8 +59,8 @@ pub fn look(pid: u32, data: &Path, since_start: Duration) -> Result<Sample> {
     })
 }
 
-/// What has grown from the third quarter of the time to the last one, by the medians of both.
-pub fn growth(samples: &[Sample]) -> Vec<String> {
+/// Describes each metric whose median grew from the third quarter of the run to the last.
+pub fn detect_growth(samples: &[Sample]) -> Vec<String> {
     let end = samples.last().map_or(0.0, |sample| sample.seconds);
     let median = |from: f64, to: f64, read: fn(&Sample) -> f64| {
         let mut values: Vec<f64> = samples.iter().filter(|sample| (from * end..=to * end).contains(&sample.seconds)).map(read).collect();
@@ -62,7 +68,7 @@ pub fn growth(samples: &[Sample]) -> Vec<String> {
         values.get(values.len() / 2).copied().unwrap_or(0.0)
     };
     let mut grown = Vec::new();
-    for (name, read, slack) in QUANTITIES {
+    for (name, read, slack) in METRICS {
         let (before, after) = (median(0.5, 0.75, read), median(0.75, 1.0, read));
         if after > before * TOLERANCE + slack {
             grown.push(format!("{before:.0} {name} in the third quarter, {after:.0} in the last"));
@@ -80,11 +86,11 @@ mod tests {
             let minute = f64::from(minute);
             Sample { seconds: minute * 60.0, memory: memory(minute), descriptors: 100.0, threads: 20.0, store: store(minute) }
         };
-        growth(&(0..=40).map(sample).collect::<Vec<_>>())
+        detect_growth(&(0..=40).map(sample).collect::<Vec<_>>())
     }
 
     #[test]
-    fn what_levels_off_has_not_grown() {
+    fn detects_growth_but_not_plateaus() {
         assert!(run(|minute| 100.0 + minute.min(20.0), |minute| 10.0 * minute.min(12.0)).is_empty());
         assert_eq!(run(|minute| 100.0 + 5.0 * minute, |_| 7.0), ["225 MiB of memory in the third quarter, 275 in the last"]);
         assert_eq!(run(|_| 50.0, |minute| 4.0 * minute), ["100 MiB of store in the third quarter, 140 in the last"]);

@@ -1,6 +1,5 @@
-//! The rounds themselves: work comes in, somebody is killed, what was acknowledged is looked for, what has ended is audited.
-//!
-//! In: options. Out: a summary, or the first broken law. Never: leaves containers, whatever happened.
+//! Runs the crash rounds: apply load, kill a process, verify acknowledged writes and audit finished
+//! Jobs. Containers are cleaned up even if a round fails.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -10,74 +9,79 @@ use rand::Rng;
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    Agent, Options, Summary, audit, faults, kill_targets, leaks,
-    points::{self, Moment, Point},
+    AgentMode, Options, Summary, audit, faults, kill_targets, leaks,
+    points::{self, CrashTrigger, CrashPoint},
     process::{Launcher, Process},
     user::{self, User},
-    wait::STUCK,
+    wait::STALL_TIMEOUT,
 };
 
-/// The latest moment at which somebody is killed, after the server was ready or has begun to start.
-const LATEST_MOMENT: Duration = Duration::from_millis(600);
-/// Share of the running shims that die when shims die.
-const SHIMS_KILLED: f64 = 0.5;
+/// Upper bound of the random delay before a kill.
+const MAX_KILL_DELAY: Duration = Duration::from_millis(600);
+/// The probability of each shim being killed in a round that kills shims.
+const SHIM_KILL_PROBABILITY: f64 = 0.5;
 
-/// Who is killed at a random moment.
+/// The processes to kill after a random delay.
 #[derive(Clone, Copy, PartialEq)]
 enum Victim {
     Server,
-    /// And the next one too, while it starts.
+    /// The server, and then its replacement during startup.
     ServerTwice,
     ServerAndShims,
     Shims,
     Spawner,
-    /// And perhaps the next one too, while it starts.
+    /// The agent, and sometimes its replacement during startup.
     Agent,
 }
 
-/// With the named points they take turns, so that a few dozen rounds have all of them. Agents only where they are apart.
+/// Rounds alternate between these and the named crash points, so a few dozen rounds cover all of
+/// them. `Agent` is skipped unless the agent is a separate process.
 const VICTIMS: [Victim; 7] =
     [Victim::Server, Victim::Agent, Victim::Shims, Victim::Spawner, Victim::Agent, Victim::ServerTwice, Victim::ServerAndShims];
 
 struct Run {
     launcher: Launcher,
     user: User,
-    /// What lets a server die at a sync.
+    /// The fault injection library.
     library: PathBuf,
     server: Option<Process>,
-    /// Where it is apart.
+    /// The agent, if it is a separate process.
     agent: Option<Process>,
     summary: Summary,
 }
 
-/// All rounds. `tell` hears of each one.
-pub async fn run(options: Options, agent: Agent, rounds: u32, mut tell: impl FnMut(&Summary)) -> Result<Summary> {
-    let (launcher, user, library) = (Launcher::new(&options, agent)?, User::new(&options)?, faults::library(&options.directory)?);
+/// Runs `rounds` crash rounds and calls `on_round` after each.
+///
+/// # Errors
+///
+/// Returns the first violated invariant, or a setup or cleanup failure.
+pub async fn run(options: Options, agent: AgentMode, rounds: u32, mut on_round: impl FnMut(&Summary)) -> Result<Summary> {
+    let (launcher, user, library) = (Launcher::new(&options, agent)?, User::new(&options)?, faults::build_library(&options.directory)?);
     let mut run = Run { launcher, user, library, server: None, agent: None, summary: Summary::default() };
     let result =
-        run.all(agent, rounds, &mut tell).await.with_context(|| format!("after {} rounds of seed {}", run.summary.rounds, options.seed));
-    let cleared = run.clear().await;
+        run.run_rounds(agent, rounds, &mut on_round).await.with_context(|| format!("after {} rounds of seed {}", run.summary.rounds, options.seed));
+    let cleanup = run.clean_up().await;
     result?;
-    cleared?;
-    audit::starts(&run.user.evidence)?;
-    leaks::none(&run.launcher.node_data())?;
-    run.summary.work = run.user.done;
+    cleanup?;
+    audit::check_started_at_most_once(&run.user.evidence)?;
+    leaks::check(&run.launcher.node_data())?;
+    run.summary.work = run.user.stats;
     Ok(run.summary)
 }
 
 impl Run {
-    async fn all(&mut self, agent: Agent, rounds: u32, tell: &mut impl FnMut(&Summary)) -> Result<()> {
-        let points = points::of_server(agent == Agent::InServer);
-        let victims: Vec<_> = VICTIMS.into_iter().filter(|victim| agent == Agent::Apart || *victim != Victim::Agent).collect();
-        self.summary.at_points = points.iter().map(|point| (*point, 0)).collect();
+    async fn run_rounds(&mut self, agent: AgentMode, rounds: u32, on_round: &mut impl FnMut(&Summary)) -> Result<()> {
+        let points = points::reachable(agent == AgentMode::InServer);
+        let victims: Vec<_> = VICTIMS.into_iter().filter(|victim| agent == AgentMode::Separate || *victim != Victim::Agent).collect();
+        self.summary.crashes_by_point = points.iter().map(|point| (*point, 0)).collect();
         for round in 0..rounds as usize {
             match round % 2 {
                 0 => self.kill(victims[round / 2 % victims.len()]).await?,
-                _ => self.die_at(points[round / 2 % points.len()]).await?,
+                _ => self.crash_at(points[round / 2 % points.len()]).await?,
             }
             self.summary.rounds += 1;
-            self.summary.work = self.user.done.clone();
-            tell(&self.summary);
+            self.summary.work = self.user.stats.clone();
+            on_round(&self.summary);
         }
         let client = self.client().await?;
         self.user.finish(&client).await
@@ -85,80 +89,81 @@ impl Run {
 
     async fn kill(&mut self, victim: Victim) -> Result<()> {
         let client = self.client().await?;
-        self.user.compare(&client).await?;
+        self.user.verify(&client).await?;
         match victim {
             Victim::Server | Victim::ServerTwice | Victim::ServerAndShims => {
-                timeout(self.moment(), self.user.work(&client, None)).await.unwrap_or(Ok(()))?;
+                timeout(self.random_delay(), self.user.work(&client, None)).await.unwrap_or(Ok(()))?;
                 self.kill_server().await?;
             }
-            Victim::Shims | Victim::Spawner | Victim::Agent => self.work_a_moment(&client).await?,
+            Victim::Shims | Victim::Spawner | Victim::Agent => self.work_briefly(&client).await?,
         }
         match victim {
             Victim::Server => return Ok(()),
             Victim::ServerTwice => {
-                let next = self.launcher.server([])?;
-                self.kill_starting(next).await?;
+                let next = self.launcher.spawn_server([])?;
+                self.kill_during_startup(next).await?;
                 self.summary.servers_killed += 1;
                 return Ok(());
             }
             Victim::ServerAndShims => _ = self.kill_shims()?,
             Victim::Shims => {
                 while self.kill_shims()? == 0 {
-                    self.work_a_moment(&client).await?;
+                    self.work_briefly(&client).await?;
                 }
             }
             Victim::Spawner => {
-                let parent = self.agent.as_ref().or(self.server.as_ref()).context("the server runs")?;
+                let parent = self.agent.as_ref().or(self.server.as_ref()).context("the server is not running")?;
                 self.summary.spawners_killed += usize::from(kill_targets::kill_spawner(parent.pid()?)?);
             }
             Victim::Agent => self.kill_agent().await?,
         }
-        // Those who are left have to cope by themselves.
+        // The surviving processes must recover on their own.
         let client = self.client().await?;
-        self.user.compare(&client).await?;
-        self.work_a_moment(&client).await
+        self.user.verify(&client).await?;
+        self.work_briefly(&client).await
     }
 
-    /// The server goes on, so every request must have its answer.
-    async fn work_a_moment(&mut self, client: &Client) -> Result<()> {
-        let until = Instant::now() + self.moment();
+    /// Applies load for a random time. The server stays up, so every request must succeed.
+    async fn work_briefly(&mut self, client: &Client) -> Result<()> {
+        let until = Instant::now() + self.random_delay();
         self.user.work(client, Some(until)).await
     }
 
-    /// Works with a new server until it dies at the point, which may come while it starts.
-    async fn die_at(&mut self, point: Point) -> Result<()> {
+    /// Starts a new server and applies load until it crashes at `point`, possibly during startup.
+    async fn crash_at(&mut self, point: CrashPoint) -> Result<()> {
         self.kill_server().await?;
-        let moment = Moment::choose(point, &mut self.user.random);
-        let mut server = self.launcher.server(moment.environment(&self.library))?;
-        let worked = timeout(STUCK, self.work_until_death(&mut server))
+        let trigger = CrashTrigger::choose(point, &mut self.user.random);
+        let mut server = self.launcher.spawn_server(trigger.environment(&self.library))?;
+        let result = timeout(STALL_TIMEOUT, self.work_until_crash(&mut server))
             .await
             .context("the server did not crash; was it built with `--features crash-points`?");
-        worked.flatten().with_context(|| format!("a server that dies at {moment}"))?;
+        result.flatten().with_context(|| format!("crash point {trigger}"))?;
         self.summary.servers_killed += 1;
-        *self.summary.at_points.entry(point).or_default() += 1;
+        *self.summary.crashes_by_point.entry(point).or_default() += 1;
         Ok(())
     }
 
-    async fn work_until_death(&mut self, server: &mut Process) -> Result<()> {
-        if server.ready().await.is_ok() {
+    async fn work_until_crash(&mut self, server: &mut Process) -> Result<()> {
+        if server.wait_ready().await.is_ok() {
             let client = self.launcher.client().await?;
             tokio::select! {
                 biased;
-                died = server.died() => return died,
-                worked = async {
-                    self.user.compare(&client).await?;
+                died = server.wait_killed() => return died,
+                result = async {
+                    self.user.verify(&client).await?;
                     self.user.work(&client, None).await
                 } => {
-                    // What a request says whose server dies is no news; a broken law is, and so is a server that lives on.
-                    if let Err(error) = worked
-                        && !(error.chain().any(|cause| cause.is::<kube::Error>()) && timeout(STUCK / 2, server.died()).await.is_ok())
+                    // Request errors are expected if the server has crashed. Report any other
+                    // error.
+                    if let Err(error) = result
+                        && !(error.chain().any(|cause| cause.is::<kube::Error>()) && timeout(STALL_TIMEOUT / 2, server.wait_killed()).await.is_ok())
                     {
                         return Err(error);
                     }
                 }
             }
         }
-        server.died().await
+        server.wait_killed().await
     }
 
     async fn kill_server(&mut self) -> Result<()> {
@@ -168,50 +173,50 @@ impl Run {
     }
 
     async fn kill_agent(&mut self) -> Result<()> {
-        self.agent.take().context("the agent runs")?.kill().await?;
+        self.agent.take().context("the agent is not running")?.kill().await?;
         self.summary.agents_killed += 1;
         if self.user.random.random_bool(0.5) {
-            let next = self.launcher.agent()?.context("the agent is apart")?;
-            self.kill_starting(next).await?;
+            let next = self.launcher.spawn_agent()?.context("the agent is not a separate process")?;
+            self.kill_during_startup(next).await?;
             self.summary.agents_killed += 1;
         }
         Ok(())
     }
 
-    async fn kill_starting(&mut self, mut process: Process) -> Result<()> {
-        // It is ready long before the latest moment.
-        timeout(self.moment() / 4, process.ready()).await.unwrap_or(Ok(()))?;
+    async fn kill_during_startup(&mut self, mut process: Process) -> Result<()> {
+        // Startup takes much less than `MAX_KILL_DELAY`.
+        timeout(self.random_delay() / 4, process.wait_ready()).await.unwrap_or(Ok(()))?;
         process.kill().await
     }
 
-    /// Out: how many Pods have lost theirs.
+    /// Returns the number of Pods whose shim was killed.
     fn kill_shims(&mut self) -> Result<usize> {
-        let lost = kill_targets::kill_shims(&self.launcher.node_data(), SHIMS_KILLED, &mut self.user.random)?;
+        let lost = kill_targets::kill_shims(&self.launcher.node_data(), SHIM_KILL_PROBABILITY, &mut self.user.random)?;
         self.summary.shims_killed += lost.len();
         self.user.lost.extend(lost.iter().cloned());
         Ok(lost.len())
     }
 
-    fn moment(&mut self) -> Duration {
-        LATEST_MOMENT.mul_f64(self.user.random.random())
+    fn random_delay(&mut self) -> Duration {
+        MAX_KILL_DELAY.mul_f64(self.user.random.random())
     }
 
-    /// Starts whoever does not run.
+    /// Returns a client, after starting the server and agent if they are not running.
     async fn client(&mut self) -> Result<Client> {
         if self.server.is_none() {
-            self.server.insert(self.launcher.server([])?).ready().await?;
+            self.server.insert(self.launcher.spawn_server([])?).wait_ready().await?;
         }
         if self.agent.is_none()
-            && let Some(agent) = self.launcher.agent()?
+            && let Some(agent) = self.launcher.spawn_agent()?
         {
-            self.agent.insert(agent).ready().await?;
+            self.agent.insert(agent).wait_ready().await?;
         }
         self.launcher.client().await
     }
 
-    /// Deletes everything, and stops agent and server.
-    async fn clear(&mut self) -> Result<()> {
-        user::clear(self.client().await?).await?;
+    /// Deletes all objects, then stops the agent and the server.
+    async fn clean_up(&mut self) -> Result<()> {
+        user::delete_all(self.client().await?).await?;
         for process in [self.agent.take(), self.server.take()].into_iter().flatten() {
             process.stop().await?;
         }

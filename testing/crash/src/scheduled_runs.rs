@@ -1,8 +1,8 @@
-//! One CronJob after the other that has exactly one time due, and keeps no history: that time is run, and by one Job only. Every other one
-//! has to replace a Job first.
+//! Verifies that exactly one Job runs for a CronJob's scheduled time.
 //!
-//! In: a client of a server that may die at any moment. Out: the first law that is broken. Never: a wait for the clock; a memory of its
-//! own: the CronJob says how far it has got.
+//! CronJobs are created one at a time, each with a missed schedule and no history, so nothing waits
+//! for the clock. Every second one must first replace an active Job. Progress is read from the
+//! CronJob's status, so the server may crash at any time.
 
 use std::{fs, path::Path};
 
@@ -17,28 +17,33 @@ use kube::{
 };
 use serde_json::json;
 
-use crate::{wait::next, workload};
+use crate::{wait::wait_for_event, workload};
 
-/// Apart from the Jobs that the ledger knows.
+/// Keeps these Jobs separate from those in the ledger.
 const NAMESPACE: &str = "due";
-/// Leap days: no second time comes while a run lasts.
+/// Leap days only, so that no second time becomes due during a run.
 const SCHEDULE: &str = "0 0 29 2 *";
-/// What a new CronJob is told of its last run. So it has missed a time.
+/// The `lastScheduleTime` given to a new CronJob, so that it has missed a run.
 const LAST_RUN: &str = "2020-02-29T00:00:00Z";
-/// Leaves a file that is named after its Job, however many Pods that needs.
+/// Creates one file per Job, regardless of how many Pods the Job needs.
 const SCRIPT: &str = "mkdir -p /evidence/$CRON_JOB; touch /evidence/$CRON_JOB/$JOB";
 
-/// What became of the CronJob in one step.
+/// The state of the CronJob after a step.
 pub enum Step {
-    /// There was none.
+    /// No CronJob exists.
     Absent,
-    /// It is the server's turn since this revision.
-    Waits(String),
-    /// It has run, was audited, and is deleted.
-    Ran,
+    /// Waiting for the server to act after this revision.
+    Waiting(String),
+    /// The CronJob ran and was audited and deleted.
+    Completed,
 }
 
-/// Only when there is none. `number`: a new one each time. `replaces`: its last run has not ended, and has to go.
+/// Creates the next CronJob; no other may exist. `number` must be unique. With `replaces`, the
+/// CronJob gets an active Job to replace.
+///
+/// # Errors
+///
+/// Fails if a request fails.
 pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &Path) -> Result<()> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace"});
     Api::<Namespace>::all(client.clone()).patch(NAMESPACE, &PatchParams::apply("crash"), &Patch::Apply(namespace)).await?;
@@ -55,7 +60,11 @@ pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &P
     Ok(())
 }
 
-/// Does what is the user's to do, without waiting.
+/// Performs the client's next step without waiting for the server.
+///
+/// # Errors
+///
+/// Fails if a request fails or an invariant is violated.
 pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
     let api = api(client);
     let list = api.list(&ListParams::default()).await?;
@@ -63,24 +72,24 @@ pub async fn step(client: &Client, evidence: &Path) -> Result<Step> {
     let (name, status) = (cron_job.name_any(), cron_job.status.clone().unwrap_or_default());
     if status.last_schedule_time.is_none() {
         let replaces = cron_job.spec.concurrency_policy.as_deref() == Some("Replace");
-        let active = if replaces { vec![last_run(client, cron_job).await?] } else { Vec::new() };
+        let active = if replaces { vec![apply_previous_job(client, cron_job).await?] } else { Vec::new() };
         let patch = json!({"status": {"lastScheduleTime": LAST_RUN, "active": active}});
         api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
     }
     if status.last_successful_time.is_none() || status.active.iter().flatten().next().is_some() {
-        return Ok(Step::Waits(list.metadata.resource_version.unwrap_or_default()));
+        return Ok(Step::Waiting(list.metadata.resource_version.unwrap_or_default()));
     }
-    ensure!(json!(status.last_schedule_time) != LAST_RUN, "CronJob {name} has run, and its time is still due: {}", json!(status));
-    let jobs = fs::read_dir(evidence.join(&name)).with_context(|| format!("CronJob {name} has succeeded, and nothing ran"))?.count();
-    ensure!(jobs == 1, "{jobs} Jobs have run the one time of CronJob {name}");
+    ensure!(json!(status.last_schedule_time) != LAST_RUN, "CronJob {name} ran but lastScheduleTime did not advance: {}", json!(status));
+    let jobs = fs::read_dir(evidence.join(&name)).with_context(|| format!("CronJob {name} succeeded but no container ran"))?.count();
+    ensure!(jobs == 1, "{jobs} Jobs ran for one scheduled time of CronJob {name}");
     let replaced = Api::<Job>::namespaced(client.clone(), NAMESPACE).get_opt(&name).await?;
-    ensure!(replaced.is_none(), "CronJob {name} has run beside the Job that it had to replace: {}", json!(replaced));
+    ensure!(replaced.is_none(), "CronJob {name} did not replace its active Job: {}", json!(replaced));
     api.delete(&name, &DeleteParams::background()).await?;
-    Ok(Step::Ran)
+    Ok(Step::Completed)
 }
 
-/// A Job of the CronJob, with its name, that never ends. Asked for again, it is the same one.
-async fn last_run(client: &Client, cron_job: &CronJob) -> Result<ObjectReference> {
+/// Creates a suspended Job that is owned by the CronJob and named after it. Idempotent.
+async fn apply_previous_job(client: &Client, cron_job: &CronJob) -> Result<ObjectReference> {
     let mut spec = json!(cron_job.spec.job_template.spec);
     spec["suspend"] = json!(true);
     let metadata = json!({"ownerReferences": [cron_job.controller_owner_ref(&())]});
@@ -89,10 +98,14 @@ async fn last_run(client: &Client, cron_job: &CronJob) -> Result<ObjectReference
     Ok(jobs.patch(&cron_job.name_any(), &PatchParams::apply("crash"), &Patch::Apply(job)).await?.object_ref(&()))
 }
 
-/// Until none is left.
+/// Drives the current CronJob, if any, to completion.
+///
+/// # Errors
+///
+/// Fails on a timeout or if a step fails.
 pub async fn finish(client: &Client, evidence: &Path) -> Result<()> {
-    while let Step::Waits(revision) = step(client, evidence).await? {
-        next(&api(client), &ListParams::default(), &revision).await.context("a CronJob does not run the time that is due")?;
+    while let Step::Waiting(revision) = step(client, evidence).await? {
+        wait_for_event(&api(client), &ListParams::default(), &revision).await.context("a CronJob did not run its missed schedule")?;
     }
     Ok(())
 }

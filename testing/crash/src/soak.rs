@@ -1,6 +1,5 @@
-//! A long run without crashes: random Jobs and CronJobs come and go, and what the server holds does not grow.
-//!
-//! In: options, how long. Out: samples, and what was done; or the first broken law. Never: leaves containers, whatever happened.
+//! The soak test: a long run of random Jobs and CronJobs, without crashes, in which the server's
+//! resource usage must not grow. Containers are cleaned up even on failure.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use anyhow::{Result, ensure};
 use tokio::time::Instant;
 
 use crate::{
-    Agent, Options, Work, audit,
+    AgentMode, Options, WorkloadStats, audit,
     cron_jobs::CronJobs,
     leaks,
     process::Launcher,
@@ -16,43 +15,48 @@ use crate::{
     user::{self, User},
 };
 
-pub use resource_usage::{SHORTEST, Sample};
+pub use resource_usage::{MIN_DURATION, Sample};
 
 /// Time between two samples.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// `tell` hears of each sample. Whether anything grows is judged when `time` is `SHORTEST` at least.
-pub async fn run(options: &Options, time: Duration, mut tell: impl FnMut(&Sample)) -> Result<Work> {
+/// Runs the soak test and calls `on_sample` for each sample. Growth is checked only if `duration`
+/// is at least [`MIN_DURATION`].
+///
+/// # Errors
+///
+/// Fails on a violated invariant, a leak, resource growth or a setup or cleanup failure.
+pub async fn run(options: &Options, duration: Duration, mut on_sample: impl FnMut(&Sample)) -> Result<WorkloadStats> {
     let mut user = User::new(options)?;
-    let launcher = Launcher::new(options, Agent::InServer)?;
-    let mut server = launcher.server([])?;
-    server.ready().await?;
+    let launcher = Launcher::new(options, AgentMode::InServer)?;
+    let mut server = launcher.spawn_server([])?;
+    server.wait_ready().await?;
     let client = launcher.client().await?;
-    let mut cron_jobs = CronJobs::begin(&client).await?;
+    let mut cron_jobs = CronJobs::new(&client).await?;
     let pid = server.pid()?;
     let mut samples = Vec::new();
-    let begun = Instant::now();
-    let worked = async {
-        while begun.elapsed() < time {
-            cron_jobs.look(&mut user.random).await?;
+    let start = Instant::now();
+    let result = async {
+        while start.elapsed() < duration {
+            cron_jobs.step(&mut user.random).await?;
             user.work(&client, Some(Instant::now() + PERIOD)).await?;
-            user.compare(&client).await?;
-            let sample = resource_usage::look(pid, &options.data(), begun.elapsed())?;
-            tell(&sample);
+            user.verify(&client).await?;
+            let sample = resource_usage::take_sample(pid, &options.data(), start.elapsed())?;
+            on_sample(&sample);
             samples.push(sample);
         }
         user.finish(&client).await
     }
     .await;
-    let ended = cron_jobs.end().await;
-    let cleared = user::clear(client).await;
-    worked?;
-    ended?;
-    cleared?;
+    let cron_cleanup = cron_jobs.delete_all().await;
+    let cleanup = user::delete_all(client).await;
+    result?;
+    cron_cleanup?;
+    cleanup?;
     server.stop().await?;
-    audit::starts(&user.evidence)?;
-    leaks::none(&options.data())?;
-    let grown = resource_usage::growth(&samples);
-    ensure!(time < SHORTEST || grown.is_empty(), "the server holds more and more: {}", grown.join("; "));
-    Ok(user.done)
+    audit::check_started_at_most_once(&user.evidence)?;
+    leaks::check(&options.data())?;
+    let grown = resource_usage::detect_growth(&samples);
+    ensure!(duration < MIN_DURATION || grown.is_empty(), "the server's resource usage keeps growing: {}", grown.join("; "));
+    Ok(user.stats)
 }

@@ -1,7 +1,4 @@
-//! Waiting for a server to do something.
-//!
-//! In: which objects, and the revision at which they were seen. Out: nothing, or that the server hangs. Never: a look at what has changed:
-//! callers list again.
+//! Waits for watch events. The events are discarded; callers list again.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -13,18 +10,23 @@ use kube::{
 };
 use serde::de::DeserializeOwned;
 
-/// With nothing new for so long, something hangs.
-pub const STUCK: Duration = Duration::from_secs(120);
+/// The server is considered hung after this long without progress.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Waits for the next event after this revision, of the objects whose labels `listed` selects.
-pub async fn next<K>(api: &Api<K>, listed: &ListParams, revision: &str) -> Result<()>
+/// Waits for the next event after `revision` on objects that match the label selector of
+/// `list_params`.
+///
+/// # Errors
+///
+/// Fails if the watch cannot be started or times out.
+pub async fn wait_for_event<K>(api: &Api<K>, list_params: &ListParams, revision: &str) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + Debug,
 {
     // A bookmark every minute would look like progress.
-    let watched = WatchParams { label_selector: listed.label_selector.clone(), ..WatchParams::default().disable_bookmarks() };
-    let stream = api.watch(&watched, revision).await?;
+    let watch_params = WatchParams { label_selector: list_params.label_selector.clone(), ..WatchParams::default().disable_bookmarks() };
+    let stream = api.watch(&watch_params, revision).await?;
     pin_mut!(stream);
-    tokio::time::timeout(STUCK, stream.next()).await.with_context(|| format!("nothing happened for {STUCK:?}"))?;
+    tokio::time::timeout(STALL_TIMEOUT, stream.next()).await.with_context(|| format!("no event within {STALL_TIMEOUT:?}"))?;
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! The Jobs that run while somebody is killed: each start, each end and each line is evidence.
+//! Job manifests for the crash workload.
 //!
-//! In: a number and a random choice. Out: a manifest. Pure. Never: a Job that ends otherwise when one of its containers is lost than by
-//! another try.
+//! Containers record every start and exit in evidence files and print predictable logs. In every
+//! Job, a lost container only causes a retry.
 
 use std::path::Path;
 
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 
 use crate::audit::CONTROLLER_UID;
 
-/// What sort of Job.
+/// The kind of Job to generate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// Four successes, two at a time.
     Plain,
     /// Four indexes, the last of which always fails.
     Indexed,
-    /// The first Pod fails, others take its place.
+    /// The first Pod fails and is replaced.
     Retried,
-    /// The container fails once and is started again in its Pod.
+    /// The container fails once and is restarted in place.
     Restarted,
     /// Runs until it is suspended or deleted.
     Endless,
@@ -28,8 +28,8 @@ pub enum Shape {
 
 const SHAPES: [Shape; 5] = [Shape::Plain, Shape::Indexed, Shape::Retried, Shape::Restarted, Shape::Endless];
 
-/// Every start and every end leave a line in a file of the Pod; `first` is true once for each argument, whoever asks and however often
-/// somebody dies.
+/// Appends a line to a per-Pod file on every start and exit. `first` succeeds exactly once per
+/// argument, across containers and crashes.
 const SCRIPT: &str = r#"
 mkdir -p /evidence/$SHAPE-$JOB; cd /evidence/$SHAPE-$JOB
 echo start >> $POD.starts
@@ -50,20 +50,20 @@ echo $code >> $POD.ends
 exit $code
 "#;
 
-/// The lines that a container prints from start to end.
-pub fn log(lines: usize) -> String {
+/// Returns the log of a container that ran to completion.
+pub fn expected_log(lines: usize) -> String {
     (0..lines).map(|number| format!("line {number}\n")).collect()
 }
 
-pub fn choose(random: &mut StdRng) -> Shape {
+pub fn choose_shape(random: &mut StdRng) -> Shape {
     *SHAPES.choose(random).unwrap_or(&Shape::Plain)
 }
 
 pub fn job(name: &str, shape: Shape, evidence: &Path, random: &mut StdRng) -> Result<Job, serde_json::Error> {
     let lines = *[1usize, 50, 1500].choose(random).unwrap_or(&1);
-    // So that some are in the middle of their work when somebody is killed.
+    // Pauses keep some containers running when a process is killed.
     let pause = *["0", "0.1", "1"].choose(random).unwrap_or(&"0");
-    // Losses use up retries, too.
+    // Lost containers also count against the backoff limit.
     let mut spec = match shape {
         Shape::Plain => json!({"completions": 4, "parallelism": 2, "backoffLimit": 1000}),
         Shape::Indexed => json!({"completions": 4, "parallelism": 4, "completionMode": "Indexed", "backoffLimitPerIndex": 1}),
@@ -79,7 +79,8 @@ pub fn job(name: &str, shape: Shape, evidence: &Path, random: &mut StdRng) -> Re
     serde_json::from_value(json!({"metadata": {"name": name, "annotations": short_backoff()}, "spec": spec}))
 }
 
-/// Of Pods that run a script. It has these variables, the uids `POD` and `JOB`, and the directory `/evidence`.
+/// Returns a Pod template that runs `script` with `variables`, the UIDs in `POD` and `JOB`, and
+/// `/evidence` mounted.
 pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Value {
     let fields = [("POD", "metadata.uid".to_owned()), ("JOB", format!("metadata.labels['{CONTROLLER_UID}']"))];
     let fields = fields.into_iter().map(|(name, path)| json!({"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}}));
@@ -99,7 +100,7 @@ pub fn template(script: &str, evidence: &Path, variables: &[(&str, &str)]) -> Va
     }})
 }
 
-/// Annotations of a Job: the delays between retries are not what is looked at here.
+/// Returns Job annotations that shorten retry delays, which these tests do not cover.
 pub fn short_backoff() -> Value {
     json!({"piecework.dev/backoff-base": "10ms", "piecework.dev/backoff-cap": "100ms"})
 }

@@ -1,6 +1,4 @@
-//! One input after the other.
-//!
-//! In: a target and inputs. Out: what each cost, or the promise that it broke. Never: an end to the program by what a target does.
+//! Runs a fuzz target on one input, catching panics and enforcing a memory limit.
 
 use std::{
     any::Any,
@@ -9,28 +7,30 @@ use std::{
 
 use crate::{Target, memory};
 
-/// Memory that any input may take, in bytes: what the first one fills for good, messages of fixed size.
+/// Memory allowed for any input, in bytes. Covers lazy initialization and fixed-size messages.
 pub const FIXED_BYTES: usize = 8 << 20;
-/// The same where an input may ask for copies (JSON patch): they are metered as text, and values take many times that.
+/// The fixed allowance for targets with copy operations (JSON patch). Copies are limited by their
+/// serialized size, and parsed values are many times larger.
 pub const FIXED_BYTES_WITH_COPIES: usize = 512 << 20;
-/// Memory that every byte of input may take besides. The worst honest case is a list of empty values: two bytes of text become one value of
-/// 72 bytes, which is held in several forms at a time.
+/// Additional memory allowed per input byte. The worst legitimate case is a list of empty values:
+/// two input bytes become a 72-byte value, held in several forms at once.
 pub const BYTES_PER_BYTE: usize = 1500;
 
-/// The most memory that decoding so many bytes may take.
+/// Returns the memory limit for decoding `length` bytes.
 pub fn allowed_bytes(target: &Target, length: usize) -> usize {
-    let fixed = if target.copies { FIXED_BYTES_WITH_COPIES } else { FIXED_BYTES };
+    let fixed = if target.allows_copies { FIXED_BYTES_WITH_COPIES } else { FIXED_BYTES };
     fixed + BYTES_PER_BYTE * length
 }
 
-/// Runs one input. Out: its peak of memory, in bytes (0 without the counting allocator).
+/// Runs one input and returns its peak memory in bytes (0 without the counting allocator).
 ///
 /// # Errors
-/// The broken promise.
+///
+/// Returns a description if the target panics or exceeds the memory limit.
 pub fn check(target: &Target, input: &[u8]) -> Result<usize, String> {
-    let (outcome, peak) = memory::peak_of(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
+    let (outcome, peak) = memory::measure_peak(|| catch_unwind(AssertUnwindSafe(|| (target.run)(input))));
     if let Err(payload) = outcome {
-        return Err(format!("{}: {}", target.name, words(payload.as_ref())));
+        return Err(format!("{}: {}", target.name, panic_message(payload.as_ref())));
     }
     if peak > allowed_bytes(target, input.len()) {
         return Err(format!("{}: {} bytes of input took {peak} bytes of memory", target.name, input.len()));
@@ -38,9 +38,9 @@ pub fn check(target: &Target, input: &[u8]) -> Result<usize, String> {
     Ok(peak)
 }
 
-fn words(payload: &(dyn Any + Send)) -> String {
+fn panic_message(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str).or_else(|| payload.downcast_ref::<&str>().copied());
-    text.unwrap_or("a panic without words").to_owned()
+    text.unwrap_or("panic without a message").to_owned()
 }
 
 #[cfg(test)]
@@ -49,36 +49,36 @@ mod tests {
     use crate::{mutation, targets};
 
     #[global_allocator]
-    static ALLOCATOR: memory::Counting = memory::Counting;
+    static ALLOCATOR: memory::CountingAllocator = memory::CountingAllocator;
 
-    // Of each target in a test run; `cargo xtask fuzz` goes on from there.
+    // Inputs per target in a test run. `cargo xtask fuzz` runs more.
     const INPUTS: u64 = 200;
 
     #[test]
-    fn valid_and_hostile_inputs_break_no_promise() {
-        let mut broken = Vec::new();
+    fn seeds_and_mutated_inputs_pass() {
+        let mut failures = Vec::new();
         for target in targets() {
             let mutator = mutation::Mutator::new(target);
             let seeds = (target.seeds)().into_iter().map(|seed| (format!("seed {}", String::from_utf8_lossy(&seed)), seed));
             let mutated =
                 (0..INPUTS).map(|number| (format!("cargo xtask fuzz --target {} --seed {number}", target.name), mutator.input(number)));
             for (name, input) in seeds.chain(mutated) {
-                if let Err(why) = check(&target, &input) {
-                    broken.push(format!("{name}: {why}"));
+                if let Err(reason) = check(&target, &input) {
+                    failures.push(format!("{name}: {reason}"));
                 }
             }
         }
-        assert!(broken.is_empty(), "{}", broken.join("\n"));
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
     }
 
     #[test]
-    fn a_broken_promise_is_seen() {
+    fn reports_panics_and_excess_memory() {
         fn greedy(input: &[u8]) {
-            assert!(input != b"bad", "no promise at all");
+            assert!(input != b"bad", "deliberate panic");
             std::hint::black_box(vec![0u8; input.len() * 10_000_000]);
         }
-        let target = Target { name: "greedy", run: greedy, seeds: Vec::new, words: &[], copies: false };
-        assert!(check(&target, b"bad").unwrap_err().contains("no promise at all"));
+        let target = Target { name: "greedy", run: greedy, seeds: Vec::new, tokens: &[], allows_copies: false };
+        assert!(check(&target, b"bad").unwrap_err().contains("deliberate panic"));
         assert!(check(&target, b"a").unwrap_err().contains("of memory"));
         assert!(check(&target, b"").is_ok());
     }

@@ -1,6 +1,4 @@
-//! How much memory a piece of work takes at its worst moment.
-//!
-//! In: work on this thread. Out: its peak in bytes. Never: a count of other threads; a count at all where [`Counting`] is not the
+//! Measures peak heap usage on the current thread. Requires [`CountingAllocator`] as the global
 //! allocator.
 #![allow(unsafe_code)] // Implements `GlobalAlloc`.
 
@@ -14,11 +12,11 @@ thread_local! {
     static PEAK: Cell<isize> = const { Cell::new(0) };
 }
 
-/// The allocator of the binary, which keeps account.
-pub struct Counting;
+/// Wraps mimalloc, the production allocator, and counts live bytes per thread.
+pub struct CountingAllocator;
 
 fn count(bytes: isize) {
-    // A thread that is ending has no account any more.
+    // Thread-locals may be unavailable while a thread exits.
     let _ = LIVE.try_with(|live| {
         let now = live.get() + bytes;
         live.set(now);
@@ -26,11 +24,11 @@ fn count(bytes: isize) {
     });
 }
 
-// SAFETY: every call is passed on as it is; the accounts are cells without destructors and allocate nothing.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: every call is forwarded unchanged. The counters have no destructors and do not allocate.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size().cast_signed());
-        // SAFETY: the caller's promise is the allocator's demand.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.alloc(layout) }
     }
 
@@ -47,8 +45,8 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// What the work gives, and the most bytes that it held at once.
-pub fn peak_of<T>(work: impl FnOnce() -> T) -> (T, usize) {
+/// Runs `work` and returns its result and its peak heap usage in bytes.
+pub fn measure_peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = LIVE.get();
     PEAK.set(before);
     let result = work();

@@ -1,8 +1,6 @@
-//! Bodies of requests: JSON, YAML and protobuf, up to the object that would be stored.
+//! Fuzz targets for JSON, YAML and protobuf request bodies, from parsing to validation.
 //!
-//! In: the bytes of a body. Out: nothing. Never: a complaint because a body is refused.
-//!
-//! Promises besides the common ones: what was decoded is a fixed point of decoding and of defaulting.
+//! In addition to the common invariants, decoding and defaulting must be idempotent.
 
 use jiff::Timestamp;
 use piecework_api::{
@@ -15,51 +13,51 @@ use piecework_json::{Value, json};
 
 pub(crate) fn json(bytes: &[u8]) {
     if let Ok((value, duplicates)) = decode::parse_json(bytes) {
-        object(&value, &duplicates);
+        check_object(&value, &duplicates);
     }
 }
 
 pub(crate) fn protobuf(bytes: &[u8]) {
     if let Ok(value) = protobuf::decode(bytes) {
-        object(&value, &[]);
-        assert!(protobuf::encode(&value).is_some(), "what was decoded has no message");
+        check_object(&value, &[]);
+        assert!(protobuf::encode(&value).is_some(), "a decoded value cannot be encoded");
     }
 }
 
 #[cfg(feature = "server")]
 pub(crate) fn yaml(bytes: &[u8]) {
     if let Ok((value, duplicates)) = piecework_apiserver::parse_yaml(bytes) {
-        object(&value, &duplicates);
+        check_object(&value, &duplicates);
     }
 }
 
-/// The kind that an object names, or one that such an object is surely not.
+/// Returns the object's kind, or an arbitrary one if it is unknown.
 pub(crate) fn kind_of(value: &Value) -> &'static Kind {
     let named = kinds::by_kind(value["apiVersion"].as_str().unwrap_or("v1"), value["kind"].as_str().unwrap_or("ConfigMap"));
     named.unwrap_or(&kinds::kinds()[0])
 }
 
-fn object(value: &Value, duplicates: &[String]) {
+fn check_object(value: &Value, duplicates: &[String]) {
     let kind = kind_of(value);
     for mode in [FieldValidation::Ignore, FieldValidation::Strict] {
         let _ = decode::object(kind, value.clone(), duplicates.to_vec(), mode);
     }
     let Ok(decoded) = decode::object(kind, value.clone(), duplicates.to_vec(), FieldValidation::Warn) else { return };
     let mut object = decoded.object;
-    let again = decode::object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
-    assert_eq!(again.map(|decoded| decoded.object).ok().as_ref(), Some(&object), "what was decoded does not decode to itself");
+    let redecoded = decode::object(kind, object.clone(), Vec::new(), FieldValidation::Strict);
+    assert_eq!(redecoded.map(|decoded| decoded.object).ok().as_ref(), Some(&object), "decoding is not idempotent");
     defaults::apply(kind, &mut object);
-    let once = object.clone();
+    let defaulted = object.clone();
     defaults::apply(kind, &mut object);
-    assert_eq!(object, once, "defaulting twice is not defaulting once");
+    assert_eq!(object, defaulted, "defaulting is not idempotent");
     let _ = strategy::prepare_create(kind, &mut object, Timestamp::UNIX_EPOCH);
     let _ = validation::create(kind, &object);
-    let _ = validation::update(kind, &object, &once);
+    let _ = validation::update(kind, &object, &defaulted);
     let _ = table::row(kind, &object, Timestamp::UNIX_EPOCH);
 }
 
-/// Objects that are valid, or nearly: one of each kind that has a life of its own.
-pub(crate) fn valid() -> Vec<Value> {
+/// Returns a valid or nearly valid object of each kind that has its own logic.
+pub(crate) fn sample_objects() -> Vec<Value> {
     let container = json!({"name": "c", "image": "busybox:1.36", "command": ["sh", "-c", "true"], "env": [{"name": "A", "value": "b"},
         {"name": "N", "valueFrom": {"fieldRef": {"fieldPath": "metadata.labels['app']"}}}, {"name": "R", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu", "divisor": "1m"}}}],
         "ports": [{"containerPort": 80, "protocol": "TCP", "name": "web"}], "resources": {"limits": {"cpu": "500m", "memory": "1Gi"}, "requests": {"cpu": "0.5"}},
@@ -97,7 +95,7 @@ pub(crate) fn valid() -> Vec<Value> {
 }
 
 pub(crate) fn json_seeds() -> Vec<Vec<u8>> {
-    valid().iter().map(|object| object.to_string().into_bytes()).collect()
+    sample_objects().iter().map(|object| object.to_string().into_bytes()).collect()
 }
 
 /// Bodies recorded from kubectl, that is, from Go's own encoder.
@@ -109,7 +107,7 @@ pub(crate) fn protobuf_seeds() -> Vec<Vec<u8>> {
 }
 
 #[cfg(feature = "server")]
-pub(crate) const YAML_WORDS: &[&str] = &[
+pub(crate) const YAML_TOKENS: &[&str] = &[
     "&a ",
     "*a",
     "<<: *a\n",

@@ -1,8 +1,6 @@
-//! Small languages: selectors, schedules, quantities, image references.
+//! Fuzz targets for selectors, cron schedules, quantities and image references.
 //!
-//! In: text. Out: nothing. Never: a complaint because a text is refused.
-//!
-//! Promises besides the common ones: what is printed from a parsed text parses to the same.
+//! In addition to the common invariants, a parsed value must round-trip through its printed form.
 
 use piecework_api::{
     cron,
@@ -12,9 +10,9 @@ use piecework_api::{
 };
 use piecework_json::json;
 
-pub(crate) const SELECTOR_WORDS: &[&str] =
+pub(crate) const SELECTOR_TOKENS: &[&str] =
     &[" in (", " notin (", ")", ",", "=", "==", "!=", "!", ">", "<", "(", "\\", "\\,", "a=b,", "metadata.name=", "é"];
-pub(crate) const CRON_WORDS: &[&str] = &[
+pub(crate) const CRON_TOKENS: &[&str] = &[
     "*",
     "*/",
     "-",
@@ -35,10 +33,10 @@ pub(crate) const CRON_WORDS: &[&str] = &[
     "µs",
     " ",
 ];
-pub(crate) const QUANTITY_WORDS: &[&str] =
+pub(crate) const QUANTITY_TOKENS: &[&str] =
     &["e", "E", "Ki", "m", "n", "u", "k", ".", "-", "+", "0", "9", "e999999999999", "e-99999", "Ei", "_"];
 #[cfg(feature = "server")]
-pub(crate) const IMAGE_WORDS: &[&str] =
+pub(crate) const IMAGE_TOKENS: &[&str] =
     &["/", ":", "@", "sha256:", "localhost:5000/", "[::1]:5000/", "..", "__", "-", "_", "A", "docker.io/", "é", "%2f"];
 
 pub(crate) fn selectors(bytes: &[u8]) {
@@ -61,7 +59,7 @@ pub(crate) fn cron(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let first = cron::parse(&text);
     if let Ok(schedule) = &first {
-        assert_eq!(cron::parse(&text).ok().map(|again| format!("{again:?}")), Some(format!("{schedule:?}")));
+        assert_eq!(cron::parse(&text).ok().map(|reparsed| format!("{reparsed:?}")), Some(format!("{schedule:?}")));
     }
     let _ = cron::find_zone(&text);
 }
@@ -71,9 +69,9 @@ pub(crate) fn quantities(bytes: &[u8]) {
     let canonical = quantity::canonical(&text);
     let parsed = Quantity::parse(&text);
     if let Ok(canonical) = canonical {
-        assert_eq!(quantity::canonical(&canonical).as_deref(), Ok(canonical.as_str()), "{text:?} is not canonical for ever");
-        if let (Ok(one), Ok(other)) = (parsed, Quantity::parse(&canonical)) {
-            assert_eq!((one.milli(), one.value()), (other.milli(), other.value()), "{text:?} and {canonical:?} differ");
+        assert_eq!(quantity::canonical(&canonical).as_deref(), Ok(canonical.as_str()), "the canonical form of {text:?} is not stable");
+        if let (Ok(original), Ok(other)) = (parsed, Quantity::parse(&canonical)) {
+            assert_eq!((original.milli(), original.value()), (other.milli(), other.value()), "{text:?} and {canonical:?} differ");
         }
     }
 }
@@ -84,22 +82,22 @@ pub(crate) fn images(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(reference) = Reference::parse(&text) {
         let printed = reference.to_string();
-        // What is completed may become longer than what is taken.
+        // Normalization can push a reference over the parser's length limit.
         if printed.len() <= 512 {
             assert_eq!(
-                Reference::parse(&printed).ok().map(|again| again.to_string()),
+                Reference::parse(&printed).ok().map(|reparsed| reparsed.to_string()),
                 Some(printed.clone()),
                 "{text:?} is printed as {printed:?}"
             );
         }
         let name = reference.name();
-        assert!(!name.contains("..") && !name.contains("//"), "{text:?} leaves its directory: {name:?}");
+        assert!(!name.contains("..") && !name.contains("//"), "{text:?} allows path traversal: {name:?}");
         let _ = reference.is_loopback();
     }
 }
 
-fn seeds(texts: &[&str]) -> Vec<Vec<u8>> {
-    texts.iter().map(|text| text.as_bytes().to_vec()).collect()
+fn seeds(inputs: &[&str]) -> Vec<Vec<u8>> {
+    inputs.iter().map(|text| text.as_bytes().to_vec()).collect()
 }
 
 pub(crate) fn selector_seeds() -> Vec<Vec<u8>> {

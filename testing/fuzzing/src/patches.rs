@@ -1,9 +1,7 @@
-//! Patches of every type over objects that are there, and the field paths inside them.
+//! Fuzz targets for every patch type and for field paths.
 //!
-//! In: the bytes of a patch. Out: nothing. Never: a complaint because a patch is refused.
-//!
-//! Promises besides the common ones: no directive of a strategic merge patch is stored; what was applied once applies again without a
-//! change.
+//! In addition to the common invariants, strategic merge directives must not be stored, and
+//! server-side apply must be idempotent.
 
 use std::sync::OnceLock;
 
@@ -17,9 +15,9 @@ use piecework_api::{
 };
 use piecework_json::{Value, json};
 
-use crate::objects::{kind_of, valid};
+use crate::objects::{kind_of, sample_objects};
 
-pub(crate) const JSON_PATCH_WORDS: &[&str] = &[
+pub(crate) const JSON_PATCH_TOKENS: &[&str] = &[
     "{\"op\":\"copy\",\"from\":\"\",\"path\":\"/metadata/annotations/a\"},",
     "{\"op\":\"copy\",\"from\":\"/spec\",\"path\":\"/spec/a\"},",
     "{\"op\":\"add\",\"path\":\"/spec/-\",\"value\":{}},",
@@ -37,7 +35,7 @@ pub(crate) const JSON_PATCH_WORDS: &[&str] = &[
     "{",
     "}",
 ];
-pub(crate) const STRATEGIC_WORDS: &[&str] = &[
+pub(crate) const STRATEGIC_TOKENS: &[&str] = &[
     "\"$patch\":\"delete\"",
     "\"$patch\":\"replace\"",
     "\"$patch\":\"merge\"",
@@ -55,7 +53,7 @@ pub(crate) const STRATEGIC_WORDS: &[&str] = &[
     "}",
     ",",
 ];
-pub(crate) const FIELD_PATH_WORDS: &[&str] = &[
+pub(crate) const FIELD_PATH_TOKENS: &[&str] = &[
     "\"f:spec\":{",
     "\"k:{\\\"name\\\":\\\"c\\\"}\":{",
     "\"v:\\\"a\\\"\":{}",
@@ -71,11 +69,11 @@ pub(crate) const FIELD_PATH_WORDS: &[&str] = &[
     "~",
 ];
 
-/// The objects that are patched: defaulted, as they are stored.
-fn stored() -> &'static [(&'static Kind, Value)] {
+/// Returns the objects to patch, with defaults applied as in the store.
+fn stored_objects() -> &'static [(&'static Kind, Value)] {
     static STORED: OnceLock<Vec<(&'static Kind, Value)>> = OnceLock::new();
     STORED.get_or_init(|| {
-        let with_kind = valid().into_iter().map(|mut object| {
+        let with_kind = sample_objects().into_iter().map(|mut object| {
             let kind = kind_of(&object);
             defaults::apply(kind, &mut object);
             (kind, object)
@@ -84,8 +82,8 @@ fn stored() -> &'static [(&'static Kind, Value)] {
     })
 }
 
-/// What the server makes of a patched object. Out: the object, if it could be stored.
-fn taken(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
+/// Processes a patched object as the server would. Returns `None` if it cannot be decoded.
+fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
     let mut object = decode::object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
     defaults::apply(kind, &mut object);
     let author = Author { manager: "fuzz", subresource: "", time: "2026-01-01T00:00:00Z" };
@@ -95,24 +93,25 @@ fn taken(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
     Some(object)
 }
 
-fn patched(bytes: &[u8], patch_type: PatchType) {
+fn check_patch(bytes: &[u8], patch_type: PatchType) {
     let Ok((value, _)) = decode::parse_json(bytes) else { return };
-    for (kind, object) in stored() {
+    for (kind, object) in stored_objects() {
         let Ok(result) = patch::apply(kind.definition, object.clone(), patch_type, value.clone()) else { continue };
-        if let Some(result) = taken(kind, result, object)
+        if let Some(result) = process_update(kind, result, object)
             && patch_type == PatchType::StrategicMerge
         {
             let text = result.to_string();
             assert!(
-                !text.contains("\"$patch\"") && !text.contains("\"$setElementOrder/") || text_of_input_survives(bytes),
+                !text.contains("\"$patch\"") && !text.contains("\"$setElementOrder/") || may_contain_literal_directive(bytes),
                 "a directive was stored: {text}"
             );
         }
     }
 }
 
-/// Directives below fields of any shape (managed fields) and in texts are no directives.
-fn text_of_input_survives(bytes: &[u8]) -> bool {
+/// Returns whether the input may contain directive names as plain data, in free-form fields or
+/// strings.
+fn may_contain_literal_directive(bytes: &[u8]) -> bool {
     let text = String::from_utf8_lossy(bytes);
     text.contains("fieldsV1")
         || text.contains("annotations")
@@ -123,15 +122,15 @@ fn text_of_input_survives(bytes: &[u8]) -> bool {
 }
 
 pub(crate) fn json(bytes: &[u8]) {
-    patched(bytes, PatchType::Json);
+    check_patch(bytes, PatchType::Json);
 }
 
 pub(crate) fn merge(bytes: &[u8]) {
-    patched(bytes, PatchType::Merge);
+    check_patch(bytes, PatchType::Merge);
 }
 
 pub(crate) fn strategic(bytes: &[u8]) {
-    patched(bytes, PatchType::StrategicMerge);
+    check_patch(bytes, PatchType::StrategicMerge);
 }
 
 pub(crate) fn apply(bytes: &[u8]) {
@@ -139,28 +138,29 @@ pub(crate) fn apply(bytes: &[u8]) {
     let kind = kind_of(&value);
     let Ok(config) = decode::configuration(kind, value, duplicates, FieldValidation::Warn) else { return };
     let author = |manager| Author { manager, subresource: "", time: "2026-01-01T00:00:00Z" };
-    let live = stored().iter().find(|(other, _)| other.kind == kind.kind).map(|(_, object)| object);
+    let live = stored_objects().iter().find(|(other, _)| other.kind == kind.kind).map(|(_, object)| object);
     for live in [None, live] {
         let Ok(applied) = managed_fields::apply(kind, live, &config.object, &author("a"), true) else { continue };
         let mut object = applied.object.clone();
-        applied.settle(&mut object, live, &author("a"));
-        if let Ok(again) = managed_fields::apply(kind, Some(&object), &config.object, &author("a"), false) {
-            let mut second = again.object.clone();
-            again.settle(&mut second, Some(&object), &author("a"));
-            // Objects that no client could have stored (equal keys in a list) are merged, but not to a fixed point.
+        applied.write_managed_fields(&mut object, live, &author("a"));
+        if let Ok(reapplied) = managed_fields::apply(kind, Some(&object), &config.object, &author("a"), false) {
+            let mut second = reapplied.object.clone();
+            reapplied.write_managed_fields(&mut second, Some(&object), &author("a"));
+            // Invalid objects, such as those with duplicate list keys, need not reach a fixed
+            // point.
             if validation::create(kind, &object).is_empty() {
-                assert_eq!(second, object, "applying twice is not applying once");
+                assert_eq!(second, object, "apply is not idempotent");
             }
         }
         let _ = managed_fields::apply(kind, Some(&object), &config.object, &author("b"), false);
     }
 }
 
-/// Paths as FieldsV1, as downward references, and as JSON pointers.
+/// Interprets the input as FieldsV1, as a downward API field path and as a JSON pointer.
 pub(crate) fn field_paths(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes).into_owned();
     let Some(pod) = kinds::by_kind("v1", "Pod") else { return };
-    let Some((_, stored)) = stored().iter().find(|(kind, _)| kind.kind == "Pod") else { return };
+    let Some((_, stored)) = stored_objects().iter().find(|(kind, _)| kind.kind == "Pod") else { return };
     if let Ok((fields, _)) = decode::parse_json(bytes) {
         let mut live = stored.clone();
         live["metadata"]["managedFields"] = json!([{"manager": "m", "operation": "Apply", "apiVersion": "v1", "time": "2026-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": fields}]);
@@ -215,7 +215,7 @@ pub(crate) fn strategic_seeds() -> Vec<Vec<u8>> {
 
 pub(crate) fn apply_seeds() -> Vec<Vec<u8>> {
     let empty = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x", "labels": {}}, "spec": {"nodeSelector": {}, "containers": [{"name": "c", "args": [], "env": []}]}});
-    let unowned = valid().into_iter().map(|mut object| {
+    let unowned = sample_objects().into_iter().map(|mut object| {
         object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
         object
     });
@@ -227,7 +227,7 @@ pub(crate) fn field_path_seeds() -> Vec<Vec<u8>> {
         json!({"f:metadata": {"f:labels": {".": {}, "f:app": {}}, "f:finalizers": {"v:\"example.com/f\"": {}}}, "f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}}}}}),
         json!({"f:spec": {"i:0": {}, "f:volumes": {"k:{\"name\":\"v\"}": {"f:emptyDir": {}}}}}),
     ];
-    let texts = [
+    let paths = [
         "metadata.labels['app']",
         "metadata.annotations['a/b']",
         "status.podIP",
@@ -236,5 +236,5 @@ pub(crate) fn field_path_seeds() -> Vec<Vec<u8>> {
         "/metadata/labels/a~1b~0c",
         "/spec/-",
     ];
-    fields.iter().map(|value| value.to_string().into_bytes()).chain(texts.iter().map(|text| text.as_bytes().to_vec())).collect()
+    fields.iter().map(|value| value.to_string().into_bytes()).chain(paths.iter().map(|text| text.as_bytes().to_vec())).collect()
 }

@@ -1,7 +1,8 @@
-//! Whole requests against a server in this process: the answer is never a 5xx, whatever the body, the query, the path, the headers.
+//! A fuzz target that sends requests to an in-process API server, which must not respond with a
+//! 5xx.
 //!
-//! In: bytes; the first chooses what they are part of. Out: nothing. Never: a stored change (`dryRun=All`), so that an input means the same
-//! every time.
+//! The first input byte selects whether the rest is a body, query, path or header. Writes use
+//! `dryRun=All`, so inputs are reproducible.
 
 use std::{cell::OnceCell, sync::Arc};
 
@@ -19,15 +20,15 @@ const POD: &str = "/api/v1/namespaces/default/pods/p";
 const JOB: &str = "/apis/batch/v1/namespaces/default/jobs/j";
 const JSON: &str = "application/json";
 
-/// What the bytes are.
+/// The part of a request that the input fills.
 enum Part {
-    /// The body of a request of that method and Content-Type.
+    /// The body, given the method, path and content type.
     Body(&'static str, &'static str, &'static str),
-    /// The query of a GET of that path.
+    /// The query string of a GET to the given path.
     Query(&'static str),
-    /// The path of a GET, DELETE, ...
+    /// The path, given the method.
     Path(&'static str),
-    /// The value of that header.
+    /// A header value, given the header name and path.
     Header(&'static str, &'static str),
 }
 
@@ -79,27 +80,27 @@ thread_local! {
 }
 
 async fn start(directory: &std::path::Path) -> Router {
-    let pki = Pki::open(directory).expect("a new directory");
-    let store = EmbeddedStore::open(&directory.join("store"), EmbeddedOptions::default()).expect("a new directory");
+    let pki = Pki::open(directory).expect("failed to create the PKI");
+    let store = EmbeddedStore::open(&directory.join("store"), EmbeddedOptions::default()).expect("failed to open the store");
     let options = Options {
         store: store as Arc<dyn piecework_store::Store>,
         advertise: "127.0.0.1:6443".into(),
-        kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).expect("the authority is ours"),
-        token_key: pki.token_key().expect("the directory is ours"),
+        kubelet_client: pki.client_config("system:apiserver", &["system:masters"]).expect("failed to issue a client certificate"),
+        token_key: pki.token_key().expect("failed to create the token key"),
     };
-    let router = ApiServer::new(options).await.expect("an empty store").in_process(Identity::new("admin", &["system:masters"]));
+    let router = ApiServer::new(options).await.expect("failed to start the API server").in_process(Identity::new("admin", &["system:masters"]));
     for (collection, name, kind) in [
         ("/api/v1/namespaces/default/pods", "p", "Pod"),
         ("/apis/batch/v1/namespaces/default/jobs", "j", "Job"),
         ("/api/v1/nodes", "n", "Node"),
     ] {
-        let mut object = objects::valid().into_iter().find(|object| object["kind"] == kind).unwrap_or_default();
+        let mut object = objects::sample_objects().into_iter().find(|object| object["kind"] == kind).unwrap_or_default();
         object["metadata"] = json!({"name": name});
         if kind != "Node" {
             let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "busybox"}]});
             object["spec"] = if kind == "Pod" { spec } else { json!({"template": {"spec": spec}}) };
         }
-        let request = Request::post(collection).body(Body::from(object.to_string())).expect("a request");
+        let request = Request::post(collection).body(Body::from(object.to_string())).expect("failed to build the request");
         let code = router.clone().oneshot(request).await.map(|response| response.status().as_u16());
         assert_eq!(code, Ok(201), "{object}");
     }
@@ -107,16 +108,16 @@ async fn start(directory: &std::path::Path) -> Router {
 }
 
 fn server() -> Server {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let directory = tempfile::tempdir().expect("a directory");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("failed to build the tokio runtime");
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let router = runtime.block_on(start(directory.path()));
-    // Nothing below waits for another thread: whoever waits, waits for time, which then passes at once.
+    // From here on requests wait only for timers, which a paused clock fires immediately.
     runtime.block_on(async { tokio::time::pause() });
     Server { runtime, router, _directory: directory }
 }
 
-/// None when such a request cannot be sent at all.
-fn request(part: &Part, bytes: &[u8]) -> Option<Request<Body>> {
+/// Returns `None` if the input does not form a valid HTTP request.
+fn build_request(part: &Part, bytes: &[u8]) -> Option<Request<Body>> {
     let text = String::from_utf8_lossy(bytes);
     match part {
         Part::Body(method, path, content_type) => Request::builder()
@@ -134,15 +135,15 @@ fn request(part: &Part, bytes: &[u8]) -> Option<Request<Body>> {
 pub(crate) fn run(input: &[u8]) {
     let Some((first, rest)) = input.split_first() else { return };
     let part = &PARTS[usize::from(*first) % PARTS.len()];
-    let Some(request) = request(part, rest) else { return };
-    let shown = format!("{} {}", request.method(), request.uri());
+    let Some(request) = build_request(part, rest) else { return };
+    let request_line = format!("{} {}", request.method(), request.uri());
     SERVER.with(|cell| {
         let Server { runtime, router, .. } = cell.get_or_init(server);
         let router = router.clone();
         let (code, body) = runtime.block_on(async move {
             let response = router.oneshot(request).await.unwrap_or_else(|never| match never {});
             let code = response.status().as_u16();
-            // The body of a watch has no end.
+            // Only read error bodies, because a watch never ends.
             let body = if code < 500 {
                 Vec::new()
             } else {
@@ -150,10 +151,11 @@ pub(crate) fn run(input: &[u8]) {
             };
             (code, String::from_utf8_lossy(&body).into_owned())
         });
-        // The few that the API itself demands: a version on a new object, a version from the future.
-        let demanded =
+        // The Kubernetes API requires a 5xx for a resourceVersion on create and for one from the
+        // future.
+        let is_expected =
             body.contains("resourceVersion should not be set on objects to be created") || body.contains("Too large resource version");
-        assert!(code < 500 || demanded, "{shown}: {code} {body}");
+        assert!(code < 500 || is_expected, "{request_line}: {code} {body}");
     });
 }
 

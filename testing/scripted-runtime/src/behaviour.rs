@@ -1,6 +1,5 @@
-//! What a scripted container does.
-//!
-//! In: chosen by the test. Out: exits. Pure. Never: more than the real runtime could report.
+//! Scripts that describe when and how a fake container exits. They produce only exits that the real
+//! runtime could report.
 
 use std::time::Duration;
 
@@ -8,7 +7,7 @@ use jiff::Timestamp;
 
 use piecework_runtime::Exit;
 
-/// How a scripted container ends.
+/// How a scripted container exits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// Exit code, 0-255.
@@ -19,12 +18,12 @@ pub enum Outcome {
     OutOfMemory,
     /// The process never ran; only meaningful at time zero.
     StartError(String),
-    /// Nobody saw the end.
+    /// The exit status was not recorded.
     Lost,
 }
 
 impl Outcome {
-    pub(super) fn exit(&self, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exit {
+    pub(super) fn to_exit(&self, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exit {
         let mut exit = Exit {
             exit_code: 0,
             signal: None,
@@ -60,47 +59,47 @@ impl Outcome {
 /// A script for containers.
 #[derive(Debug, Clone)]
 pub struct Behaviour {
-    /// When it ends by itself; `None`: when the test says so or a signal comes.
+    /// The run time and outcome. With `None`, it runs until the test or a signal stops it.
     pub(super) end: Option<(Duration, Outcome)>,
-    /// What SIGTERM does after which time; `None`: it is ignored.
+    /// The delay and outcome after SIGTERM. With `None`, the signal is ignored.
     pub(super) on_term: Option<(Duration, Outcome)>,
-    /// After which time SIGKILL kills.
+    /// The delay between SIGKILL and the exit.
     on_kill: Duration,
 }
 
 impl Default for Behaviour {
-    /// Exits 0 at once.
+    /// Exits immediately with code 0.
     fn default() -> Self {
-        Behaviour::ends(Duration::ZERO, Outcome::Code(0))
+        Behaviour::exit_after(Duration::ZERO, Outcome::Code(0))
     }
 }
 
 impl Behaviour {
-    /// Ends after a time; dies of SIGTERM at once.
-    pub fn ends(after: Duration, outcome: Outcome) -> Self {
-        Behaviour { end: Some((after, outcome)), ..Behaviour::runs() }
+    /// Exits with `outcome` after the given time, or immediately on SIGTERM.
+    pub fn exit_after(after: Duration, outcome: Outcome) -> Self {
+        Behaviour { end: Some((after, outcome)), ..Behaviour::run_forever() }
     }
 
-    /// Runs until the test or a signal ends it.
-    pub fn runs() -> Self {
+    /// Runs until the test or a signal stops it.
+    pub fn run_forever() -> Self {
         Behaviour { end: None, on_kill: Duration::ZERO, on_term: Some((Duration::ZERO, Outcome::Signal(libc::SIGTERM))) }
     }
 
-    /// Reacts to SIGTERM after a time in its own way.
+    /// Sets the delay and outcome after SIGTERM.
     pub fn on_term(mut self, after: Duration, outcome: Outcome) -> Self {
         self.on_term = Some((after, outcome));
         self
     }
 
-    /// Lets SIGTERM pass.
+    /// Ignores SIGTERM.
     pub fn ignores_term(mut self) -> Self {
         self.on_term = None;
         self
     }
 
-    /// Outlives SIGKILL for a time, as a process that waits in the kernel.
-    pub fn outlives_kill(mut self, by: Duration) -> Self {
-        self.on_kill = by;
+    /// Delays the exit after SIGKILL, like a process in uninterruptible sleep.
+    pub fn with_kill_delay(mut self, delay: Duration) -> Self {
+        self.on_kill = delay;
         self
     }
 

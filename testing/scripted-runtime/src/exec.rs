@@ -1,6 +1,4 @@
-//! The programs that can be executed in a scripted container.
-//!
-//! In: a command. Out: streams of this process's memory. Never: a real program.
+//! Fake commands for `exec` in a scripted container, connected to in-memory streams.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,20 +7,21 @@ use tokio::sync::oneshot;
 
 use piecework_runtime::{Error, ExecSpec, Input, Output, Process, Terminal};
 
-/// Bytes that a stream holds.
+/// The buffer size of each stream.
 const STREAM_BYTES: usize = 4096;
 
-/// `echo WORDS`, `warn WORDS` (on standard error), `cat`, `exit CODE`; nothing else is found.
+/// Runs `echo ARGS`, `warn ARGS` (prints to stderr), `cat` or `exit CODE`. Any other command is not
+/// found.
 pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
-    let words: Vec<&str> = spec.args.iter().map(String::as_str).collect();
+    let args: Vec<&str> = spec.args.iter().map(String::as_str).collect();
     let (stdin, input) = duplex(STREAM_BYTES);
     let (stdout, mut output) = duplex(STREAM_BYTES);
     let (stderr, mut errors) = duplex(STREAM_BYTES);
     let (exit, exited) = oneshot::channel();
-    let sizes = Sizes::default();
+    let sizes = RecordingTerminal::default();
     let resized = sizes.clone();
-    let line = format!("{}\n", words.get(1..).unwrap_or_default().join(" "));
-    match words.as_slice() {
+    let line = format!("{}\n", args.get(1..).unwrap_or_default().join(" "));
+    match args.as_slice() {
         ["echo", ..] => tokio::spawn(async move {
             let _ = output.write_all(line.as_bytes()).await;
             drop((output, errors));
@@ -35,7 +34,7 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
         }),
         ["cat"] => tokio::spawn(async move {
             copy(input, &mut output).await;
-            let _ = output.write_all(resized.text().as_bytes()).await;
+            let _ = output.write_all(resized.format_sizes().as_bytes()).await;
             drop((output, errors));
             let _ = exit.send(0);
         }),
@@ -46,26 +45,26 @@ pub(super) fn run(spec: &ExecSpec) -> Result<Process, Error> {
                 let _ = exit.send(code);
             })
         }
-        _ => return Err(Error::Failed(format!("exec: {:?}: executable file not found in $PATH", words.first().unwrap_or(&"")))),
+        _ => return Err(Error::Failed(format!("exec: {:?}: executable file not found in $PATH", args.first().unwrap_or(&"")))),
     };
     Ok(Process {
         stdin: spec.stdin.then(|| Box::new(stdin) as Input),
         stdout: Some(Box::new(stdout)),
         stderr: (!spec.tty).then(|| Box::new(stderr) as Output),
         terminal: spec.tty.then(|| Box::new(sizes) as Box<dyn Terminal>),
-        exit: Box::pin(async move { exited.await.map_err(|_| Error::Failed("a scripted program vanished".into())) }),
+        exit: Box::pin(async move { exited.await.map_err(|_| Error::Failed("the scripted command was dropped without an exit code".into())) }),
     })
 }
 
-/// A socket whose other end sends everything back.
+/// Returns a stream whose peer echoes everything.
 pub(super) fn echo() -> DuplexStream {
-    let (near, far) = duplex(STREAM_BYTES);
+    let (client, server) = duplex(STREAM_BYTES);
     tokio::spawn(async move {
-        let (read, mut write) = tokio::io::split(far);
+        let (read, mut write) = tokio::io::split(server);
         copy(read, &mut write).await;
         let _ = write.shutdown().await;
     });
-    near
+    client
 }
 
 async fn copy(mut from: impl tokio::io::AsyncRead + Unpin, to: &mut (impl tokio::io::AsyncWrite + Unpin)) {
@@ -77,18 +76,18 @@ async fn copy(mut from: impl tokio::io::AsyncRead + Unpin, to: &mut (impl tokio:
     }
 }
 
-/// Remembers the sizes that a terminal was given.
+/// A terminal that records its resizes.
 #[derive(Debug, Clone, Default)]
-struct Sizes(Arc<Mutex<Vec<(u16, u16)>>>);
+struct RecordingTerminal(Arc<Mutex<Vec<(u16, u16)>>>);
 
-impl Sizes {
-    fn text(&self) -> String {
+impl RecordingTerminal {
+    fn format_sizes(&self) -> String {
         let sizes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         sizes.iter().map(|(columns, rows)| format!("{columns}x{rows}\n")).collect()
     }
 }
 
-impl Terminal for Sizes {
+impl Terminal for RecordingTerminal {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((columns, rows));
         Ok(())

@@ -12,7 +12,7 @@
 //!
 //! let runtime = ScriptedRuntime::new(jiff::Timestamp::UNIX_EPOCH);
 //! // Containers of this image fail after 30 seconds.
-//! runtime.script("failing", Behaviour::ends(Duration::from_secs(30), Outcome::Code(1)));
+//! runtime.script("failing", Behaviour::exit_after(Duration::from_secs(30), Outcome::Code(1)));
 //! assert!(runtime.running().is_empty());
 //! ```
 
@@ -32,31 +32,32 @@ use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Runtime, SandboxSpec, SandboxStatus,
 };
 
-/// Second byte pair of scripted Pod addresses; the low 16 bits count sandboxes.
+/// The first two octets of Pod IPs. The last two are a sandbox counter.
 const ADDRESS_PREFIX: &str = "10.254";
 
-/// The only port of scripted sandboxes on which somebody listens; it sends everything back.
+/// The only open port of a scripted sandbox. It echoes everything.
 pub const ECHO_PORT: u16 = 7;
 
-/// The scripted runtime and the handle of the test in one. Clones share the same machine, so a clone stands for an agent after a restart.
+/// The fake runtime, which is also the test's control handle. Clones share state, so a clone can
+/// model a restarted agent.
 #[derive(Clone)]
 pub struct ScriptedRuntime {
-    machine: Arc<Mutex<Machine>>,
+    host: Arc<Mutex<HostState>>,
     started: Instant,
     epoch: Timestamp,
 }
 
 #[derive(Default)]
-struct Machine {
+struct HostState {
     behaviours: BTreeMap<String, Behaviour>,
     fallback: Behaviour,
     sandboxes: BTreeMap<String, Sandbox>,
     addresses: u32,
-    /// Container ids in the order in which they were really started.
+    /// Container IDs in start order.
     starts: Vec<String>,
-    forgetful: bool,
+    skip_start_history: bool,
     signals: Vec<(String, i32)>,
-    refusals: BTreeMap<String, u32>,
+    pending_start_failures: BTreeMap<String, u32>,
 }
 
 struct Sandbox {
@@ -70,24 +71,26 @@ struct Container {
     spec: ContainerSpec,
     behaviour: Behaviour,
     state: watch::Sender<ContainerState>,
-    /// How many it got.
+    /// Number of signals received.
     signals: watch::Sender<usize>,
 }
 
 impl ScriptedRuntime {
-    /// `epoch`: the wall-clock time that the start of this runtime stands for. Without a script every container exits 0 at once.
+    /// Creates a runtime whose wall clock starts at `epoch`. By default every container exits
+    /// immediately with code 0.
     pub fn new(epoch: Timestamp) -> Self {
-        ScriptedRuntime { machine: Arc::default(), started: Instant::now(), epoch }
+        ScriptedRuntime { host: Arc::default(), started: Instant::now(), epoch }
     }
 
-    /// Without the list of `starts`, which grows with every container: for measurements of memory.
-    pub fn forgetful(self) -> Self {
-        self.machine().forgetful = true;
+    /// Disables the [`Self::starts`] history, which grows with every container and would distort
+    /// memory measurements.
+    pub fn without_start_history(self) -> Self {
+        self.host().skip_start_history = true;
         self
     }
 
-    fn machine(&self) -> MutexGuard<'_, Machine> {
-        self.machine.lock().unwrap_or_else(PoisonError::into_inner)
+    fn host(&self) -> MutexGuard<'_, HostState> {
+        self.host.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> Timestamp {
@@ -95,57 +98,59 @@ impl ScriptedRuntime {
         self.epoch.checked_add(elapsed).unwrap_or(Timestamp::MAX)
     }
 
-    /// What containers of this image do from now on. A container name (`name:NAME`) goes before the image.
+    /// Sets the behaviour of future containers of `image`. A key of the form `name:NAME` matches
+    /// the container name instead, and takes precedence.
     pub fn script(&self, image: &str, behaviour: Behaviour) {
-        self.machine().behaviours.insert(image.to_owned(), behaviour);
+        self.host().behaviours.insert(image.to_owned(), behaviour);
     }
 
-    /// What all other containers do.
+    /// Sets the behaviour of containers that match no script.
     pub fn script_default(&self, behaviour: Behaviour) {
-        self.machine().fallback = behaviour;
+        self.host().fallback = behaviour;
     }
 
-    /// The next `times` starts of this image fail with `Error::Failed`, before anything is recorded.
-    pub fn refuse(&self, image: &str, times: u32) {
-        self.machine().refusals.insert(image.to_owned(), times);
+    /// Makes the next `times` starts of `image` fail with [`Error::Failed`] before any state is
+    /// recorded.
+    pub fn fail_next_starts(&self, image: &str, times: u32) {
+        self.host().pending_start_failures.insert(image.to_owned(), times);
     }
 
-    /// Ends a running container now; false if it is not running.
+    /// Makes a container exit now. Returns `false` if it is not running.
     pub fn finish(&self, id: &str, outcome: Outcome) -> bool {
         let now = self.now();
-        let machine = self.machine();
-        machine.container(id).is_some_and(|container| container.end(&outcome, now))
+        let host = self.host();
+        host.container(id).is_some_and(|container| container.terminate(&outcome, now))
     }
 
-    /// Ends every running container as if its shim had vanished: a machine that was reset.
+    /// Marks every running container as lost, as after a host reset.
     pub fn lose_all(&self) {
         let now = self.now();
-        let machine = self.machine();
-        for container in machine.sandboxes.values().flat_map(|sandbox| sandbox.containers.values()) {
-            container.end(&Outcome::Lost, now);
+        let host = self.host();
+        for container in host.sandboxes.values().flat_map(|sandbox| sandbox.containers.values()) {
+            container.terminate(&Outcome::Lost, now);
         }
     }
 
-    /// Ids of the containers that run, in order.
+    /// Returns the IDs of the running containers, ordered by sandbox and ID.
     pub fn running(&self) -> Vec<String> {
-        let machine = self.machine();
-        let containers = machine.sandboxes.values().flat_map(|sandbox| &sandbox.containers);
+        let host = self.host();
+        let containers = host.sandboxes.values().flat_map(|sandbox| &sandbox.containers);
         containers.filter(|(_, container)| container.is_running()).map(|(id, _)| id.clone()).collect()
     }
 
-    /// Ids of all containers ever started, in the order of their starts; each at most once.
+    /// Returns the IDs of all containers ever started, in start order.
     pub fn starts(&self) -> Vec<String> {
-        self.machine().starts.clone()
+        self.host().starts.clone()
     }
 
-    /// All signals sent to running containers.
+    /// Returns all signals sent to running containers.
     pub fn signals(&self) -> Vec<(String, i32)> {
-        self.machine().signals.clone()
+        self.host().signals.clone()
     }
 
-    /// Waits until a running container has got its first signal.
-    pub async fn signalled(&self, id: &str) {
-        let mut signals = match self.machine().container(id) {
+    /// Waits until the container has received a signal.
+    pub async fn wait_for_signal(&self, id: &str) {
+        let mut signals = match self.host().container(id) {
             Some(container) => container.signals.subscribe(),
             None => return,
         };
@@ -153,13 +158,13 @@ impl ScriptedRuntime {
         let _ = signals.wait_for(|count| *count > 0).await;
     }
 
-    /// The specification that a container was started with.
+    /// Returns the spec that a container was started with.
     pub fn spec(&self, id: &str) -> Option<ContainerSpec> {
-        self.machine().container(id).map(|container| container.spec.clone())
+        self.host().container(id).map(|container| container.spec.clone())
     }
 
-    /// Lets a container end after its scripted time.
-    fn schedule(&self, id: String, after: std::time::Duration, outcome: Outcome) {
+    /// Makes a container exit after a delay.
+    fn schedule_exit(&self, id: String, after: std::time::Duration, outcome: Outcome) {
         let runtime = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(after).await;
@@ -168,7 +173,7 @@ impl ScriptedRuntime {
     }
 }
 
-impl Machine {
+impl HostState {
     fn container(&self, id: &str) -> Option<&Container> {
         self.sandboxes.values().find_map(|sandbox| sandbox.containers.get(id))
     }
@@ -184,11 +189,11 @@ impl Container {
         matches!(*self.state.borrow(), ContainerState::Running { .. })
     }
 
-    /// The first end counts.
-    fn end(&self, outcome: &Outcome, now: Timestamp) -> bool {
+    /// Records the exit. Returns `false` if the container has already exited.
+    fn terminate(&self, outcome: &Outcome, now: Timestamp) -> bool {
         self.state.send_if_modified(|state| {
             let ContainerState::Running { started_at } = *state else { return false };
-            *state = ContainerState::Exited(outcome.exit(Some(started_at), now));
+            *state = ContainerState::Exited(outcome.to_exit(Some(started_at), now));
             true
         })
     }
@@ -224,61 +229,61 @@ impl Runtime for ScriptedRuntime {
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let now = self.now();
-        let mut machine = self.machine();
-        if let Some(sandbox) = machine.sandboxes.get(&spec.id) {
+        let mut host = self.host();
+        if let Some(sandbox) = host.sandboxes.get(&spec.id) {
             return Ok(sandbox.status());
         }
-        machine.addresses += u32::from(spec.own_network);
-        let ip = spec.own_network.then(|| format!("{ADDRESS_PREFIX}.{}.{}", machine.addresses >> 8 & 0xff, machine.addresses & 0xff));
+        host.addresses += u32::from(spec.own_network);
+        let ip = spec.own_network.then(|| format!("{ADDRESS_PREFIX}.{}.{}", host.addresses >> 8 & 0xff, host.addresses & 0xff));
         let sandbox = Sandbox { spec: spec.clone(), ip, created_at: now, containers: BTreeMap::new() };
         let status = sandbox.status();
-        machine.sandboxes.insert(spec.id.clone(), sandbox);
+        host.sandboxes.insert(spec.id.clone(), sandbox);
         Ok(status)
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         let now = self.now();
-        let removed = self.machine().sandboxes.remove(id);
+        let removed = self.host().sandboxes.remove(id);
         for container in removed.iter().flat_map(|sandbox| sandbox.containers.values()) {
-            container.end(&Outcome::Signal(libc::SIGKILL), now);
+            container.terminate(&Outcome::Signal(libc::SIGKILL), now);
         }
         Ok(())
     }
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let now = self.now();
-        let mut guard = self.machine();
-        let machine = &mut *guard;
-        let behaviour = machine.behaviour(spec);
-        let sandbox = machine.sandboxes.get_mut(&spec.sandbox).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+        let mut guard = self.host();
+        let host = &mut *guard;
+        let behaviour = host.behaviour(spec);
+        let sandbox = host.sandboxes.get_mut(&spec.sandbox).ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         if let Some(container) = sandbox.containers.get(&spec.id) {
             return Ok(container.status());
         }
-        if let Some(times) = machine.refusals.get_mut(&spec.image).filter(|times| **times > 0) {
+        if let Some(times) = host.pending_start_failures.get_mut(&spec.image).filter(|times| **times > 0) {
             *times -= 1;
-            return Err(Error::Failed(format!("scripted refusal of image {}", spec.image)));
+            return Err(Error::Failed(format!("scripted start failure for image {}", spec.image)));
         }
         let state = match &behaviour.end {
             Some((after, Outcome::StartError(text))) if after.is_zero() => ContainerState::Exited(Exit::start_error(text.clone(), now)),
-            Some((after, outcome)) if after.is_zero() => ContainerState::Exited(outcome.exit(Some(now), now)),
+            Some((after, outcome)) if after.is_zero() => ContainerState::Exited(outcome.to_exit(Some(now), now)),
             _ => ContainerState::Running { started_at: now },
         };
         let timer = behaviour.end.clone().filter(|(after, _)| !after.is_zero());
         let container = Container { spec: spec.clone(), behaviour, state: watch::Sender::new(state), signals: watch::Sender::new(0) };
         let status = container.status();
         sandbox.containers.insert(spec.id.clone(), container);
-        if !machine.forgetful {
-            machine.starts.push(spec.id.clone());
+        if !host.skip_start_history {
+            host.starts.push(spec.id.clone());
         }
         drop(guard);
         if let Some((after, outcome)) = timer {
-            self.schedule(spec.id.clone(), after, outcome);
+            self.schedule_exit(spec.id.clone(), after, outcome);
         }
         Ok(status)
     }
 
     async fn wait_container(&self, id: &str) -> Result<Exit, Error> {
-        let mut state = match self.machine().container(id) {
+        let mut state = match self.host().container(id) {
             Some(container) => container.state.subscribe(),
             None => return Err(Error::NotFound(id.to_owned())),
         };
@@ -287,7 +292,7 @@ impl Runtime for ScriptedRuntime {
                 return Ok(exit.clone());
             }
             if state.changed().await.is_err() {
-                // Removed: the last value is the exit.
+                // The container was removed; the channel still holds its exit.
                 if let ContainerState::Exited(exit) = &*state.borrow() {
                     return Ok(exit.clone());
                 }
@@ -298,14 +303,14 @@ impl Runtime for ScriptedRuntime {
 
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let (reaction, delay) = {
-            let mut machine = self.machine();
-            let container = machine.container(id).ok_or_else(|| Error::NotFound(id.to_owned()))?;
+            let mut host = self.host();
+            let container = host.container(id).ok_or_else(|| Error::NotFound(id.to_owned()))?;
             if !container.is_running() {
                 return Ok(());
             }
             let reaction = container.behaviour.reaction(signal);
             container.signals.send_modify(|count| *count += 1);
-            machine.signals.push((id.to_owned(), signal));
+            host.signals.push((id.to_owned(), signal));
             match reaction {
                 Some((delay, outcome)) => (outcome, delay),
                 None => return Ok(()),
@@ -314,20 +319,20 @@ impl Runtime for ScriptedRuntime {
         if delay.is_zero() {
             self.finish(id, reaction);
         } else {
-            self.schedule(id.to_owned(), delay, reaction);
+            self.schedule_exit(id.to_owned(), delay, reaction);
         }
         Ok(())
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
-        match self.machine().container(id) {
+        match self.host().container(id) {
             Some(container) if container.is_running() => exec::run(spec),
             _ => Err(Error::NotFound(id.to_owned())),
         }
     }
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
-        match (self.machine().sandboxes.contains_key(sandbox), port) {
+        match (self.host().sandboxes.contains_key(sandbox), port) {
             (false, _) => Err(Error::NotFound(sandbox.to_owned())),
             (true, ECHO_PORT) => Ok(Box::new(exec::echo())),
             (true, _) => Err(Error::Failed(format!("connect to port {port} in the Pod: connection refused"))),
@@ -335,7 +340,7 @@ impl Runtime for ScriptedRuntime {
     }
 
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        Ok(self.machine().sandboxes.values().map(Sandbox::status).collect())
+        Ok(self.host().sandboxes.values().map(Sandbox::status).collect())
     }
 }
 

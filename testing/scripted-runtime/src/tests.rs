@@ -1,6 +1,4 @@
-//! The scripted runtime keeps the contract that the Linux runtime keeps.
-//!
-//! In: paused tokio time. Out: assertions. Never: real time passes.
+//! Checks, on a paused clock, that the scripted runtime follows the `Runtime` contract.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
@@ -18,7 +16,7 @@ fn container(id: &str, image: &str) -> ContainerSpec {
     }
 }
 
-async fn machine() -> ScriptedRuntime {
+async fn runtime_with_sandbox() -> ScriptedRuntime {
     let runtime = ScriptedRuntime::new(Timestamp::UNIX_EPOCH);
     let sandbox = SandboxSpec {
         id: "p".into(),
@@ -35,13 +33,13 @@ async fn machine() -> ScriptedRuntime {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_container_runs_once_and_ends_on_time() {
-    let runtime = machine().await;
-    runtime.script("slow", Behaviour::ends(Duration::from_secs(30), Outcome::Code(3)));
+async fn container_starts_once_and_exits_on_time() {
+    let runtime = runtime_with_sandbox().await;
+    runtime.script("slow", Behaviour::exit_after(Duration::from_secs(30), Outcome::Code(3)));
     let spec = container("a", "slow");
     let first = runtime.start_container(&spec).await.unwrap();
     assert_eq!(first.state, ContainerState::Running { started_at: Timestamp::UNIX_EPOCH });
-    // A clone is the agent after a restart.
+    // A clone models a restarted agent.
     let restarted = runtime.clone();
     assert_eq!(restarted.start_container(&spec).await.unwrap(), first);
     assert_eq!(restarted.starts(), ["a"]);
@@ -51,12 +49,12 @@ async fn a_container_runs_once_and_ends_on_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn signals_refusals_and_losses() {
-    let runtime = machine().await;
-    runtime.script("runs", Behaviour::runs());
-    runtime.script("stubborn", Behaviour::runs().ignores_term());
-    runtime.script("broken", Behaviour::ends(Duration::ZERO, Outcome::StartError("exec: no".into())));
-    runtime.refuse("runs", 1);
+async fn handles_signals_start_failures_and_lost_containers() {
+    let runtime = runtime_with_sandbox().await;
+    runtime.script("runs", Behaviour::run_forever());
+    runtime.script("stubborn", Behaviour::run_forever().ignores_term());
+    runtime.script("broken", Behaviour::exit_after(Duration::ZERO, Outcome::StartError("exec: no".into())));
+    runtime.fail_next_starts("runs", 1);
     assert!(runtime.start_container(&container("a", "runs")).await.is_err());
     runtime.start_container(&container("a", "runs")).await.unwrap();
     runtime.start_container(&container("b", "stubborn")).await.unwrap();
@@ -69,7 +67,7 @@ async fn signals_refusals_and_losses() {
     assert_eq!(runtime.wait_container("a").await.unwrap().exit_code, 143);
     assert_eq!(runtime.running(), ["b", "d"]);
     runtime.signal_container("a", libc::SIGKILL).await.unwrap();
-    assert!(!runtime.finish("a", Outcome::Code(0)), "the first end counts");
+    assert!(!runtime.finish("a", Outcome::Code(0)), "a container exits only once");
     runtime.lose_all();
     assert!(runtime.wait_container("b").await.unwrap().lost);
     assert_eq!(runtime.signals().len(), 2);
@@ -77,9 +75,9 @@ async fn signals_refusals_and_losses() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn removal_ends_what_runs_and_those_who_wait_learn_it() {
-    let runtime = machine().await;
-    runtime.script_default(Behaviour::runs());
+async fn removing_sandbox_kills_containers_and_wakes_waiters() {
+    let runtime = runtime_with_sandbox().await;
+    runtime.script_default(Behaviour::run_forever());
     runtime.start_container(&container("a", "any")).await.unwrap();
     let waiting = tokio::spawn({
         let runtime = runtime.clone();

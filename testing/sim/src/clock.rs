@@ -1,6 +1,4 @@
-//! Simulated wall clock: tokio's paused time plus what the clock has leapt.
-//!
-//! In: tokio's time, leaps. Out: timestamps. Never: the machine's clock.
+//! The simulated wall clock: tokio's paused time plus injected jumps.
 
 use std::{
     sync::{
@@ -14,29 +12,29 @@ use jiff::{SignedDuration, Timestamp};
 use piecework_client::clock::Clock;
 use tokio::time::Instant;
 
-/// Seconds since 1970 at which every simulation begins: 2026-01-01T00:00:00Z.
+/// The Unix time at which every simulation starts: 2026-01-01T00:00:00Z.
 const EPOCH_SECONDS: i64 = 1_767_225_600;
 
-/// Clones are the same clock.
+/// A simulated wall clock. Clones share its state.
 #[derive(Debug, Clone)]
 pub struct SimulatedClock {
     started: Instant,
-    leapt_seconds: Arc<AtomicI64>,
+    offset_seconds: Arc<AtomicI64>,
 }
 
 impl SimulatedClock {
-    /// Starts at the epoch now. Needs a tokio runtime with paused time.
+    /// Starts the clock at the epoch. Requires a tokio runtime with paused time.
     pub fn start() -> Self {
-        SimulatedClock { started: Instant::now(), leapt_seconds: Arc::default() }
+        SimulatedClock { started: Instant::now(), offset_seconds: Arc::default() }
     }
 
-    /// Simulated time since the start, without leaps.
+    /// Returns the simulated time since the start, excluding jumps.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    pub fn leap(&self, seconds: i64) {
-        self.leapt_seconds.fetch_add(seconds, Ordering::Relaxed);
+    pub fn jump(&self, seconds: i64) {
+        self.offset_seconds.fetch_add(seconds, Ordering::Relaxed);
     }
 
     pub fn epoch() -> Timestamp {
@@ -47,7 +45,7 @@ impl SimulatedClock {
 impl Clock for SimulatedClock {
     fn now(&self) -> Timestamp {
         let elapsed = SignedDuration::try_from(self.started.elapsed()).unwrap_or(SignedDuration::ZERO);
-        let leapt = SignedDuration::from_secs(self.leapt_seconds.load(Ordering::Relaxed));
-        Self::epoch().checked_add(elapsed + leapt).unwrap_or(Timestamp::MAX)
+        let offset = SignedDuration::from_secs(self.offset_seconds.load(Ordering::Relaxed));
+        Self::epoch().checked_add(elapsed + offset).unwrap_or(Timestamp::MAX)
     }
 }

@@ -1,7 +1,8 @@
-//! The house of one simulation: server, controllers and agents, each of which can crash and start again.
+//! The simulated cluster: an API server, controllers and agents, each of which can crash and
+//! restart.
 //!
-//! In: orders to start, to crash, to cut a line. Out: running parts over faulty clients. Never: a part that outlives its crash and is still
-//! heard.
+//! Components communicate over the fault-injecting network. No request of a crashed component
+//! reaches the server.
 
 use std::{fmt::Display, sync::Arc};
 
@@ -19,19 +20,19 @@ use crate::{
     clock::SimulatedClock,
     disk::Disk,
     fixture::Fixture,
-    host::Machine,
-    network::{Link, Wire},
+    host::SimulatedHost,
+    network::{Link, Network},
     random::Random,
 };
 
-/// Pods that a node takes at a time: few enough that some wait in some seeds.
+/// Choices for a node's Pod capacity. The small ones leave Pods pending.
 const MAX_PODS: [u32; 4] = [2, 4, 10, 110];
-/// Names of the nodes, which are those of their agents' clients.
+/// Node names, which are also the agents' client names.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
-/// Names of the controllers' clients. With more than one they contend for a Lease.
+/// The controllers' client names. Multiple instances compete for a Lease.
 const CONTROLLERS: [&str; 2] = ["controllers-1", "controllers-2"];
 
-/// What can crash, or be cut off.
+/// A component that can crash or be partitioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Component {
     Controllers(usize),
@@ -40,120 +41,129 @@ pub enum Component {
 }
 
 impl Component {
-    /// The client of a component; the server has none.
+    /// Returns the component's client name, or `None` for the server.
     pub fn client(self) -> Option<&'static str> {
         match self {
-            Component::Controllers(number) => CONTROLLERS.get(number).copied(),
-            Component::Agent(number) => NODES.get(number).copied(),
+            Component::Controllers(index) => CONTROLLERS.get(index).copied(),
+            Component::Agent(index) => NODES.get(index).copied(),
             Component::Server => None,
         }
     }
 
-    /// The component that a client belongs to.
-    pub fn of_client(client: &str) -> Component {
-        let place = |names: &[&str]| names.iter().position(|name| *name == client);
-        place(&NODES).map(Component::Agent).unwrap_or(Component::Controllers(place(&CONTROLLERS).unwrap_or(0)))
+    /// Returns the component that a client name belongs to.
+    pub fn from_client(client: &str) -> Component {
+        let position_in = |names: &[&str]| names.iter().position(|name| *name == client);
+        position_in(&NODES).map(Component::Agent).unwrap_or(Component::Controllers(position_in(&CONTROLLERS).unwrap_or(0)))
     }
 }
 
-struct Part<T> {
+struct RunningComponent<T> {
     link: Arc<Link>,
     task: JoinHandle<T>,
-    /// Kept so that the agent does not see its end.
+    /// Dropping this would shut the agent down.
     _stop: Option<watch::Sender<bool>>,
 }
 
-impl<T> Part<T> {
-    /// Ends it wherever it is; what it has on its way stays unanswered.
+impl<T> RunningComponent<T> {
+    /// Aborts the component. Its in-flight requests get no response.
     async fn crash(self) -> Result<(), String> {
         self.link.cut();
         self.task.abort();
         match self.task.await {
-            Err(error) if error.is_panic() => Err(panicked(error)),
+            Err(error) if error.is_panic() => Err(describe_panic(error)),
             Err(_) => Ok(()),
-            Ok(_) => Err("a component had ended by itself".into()),
+            Ok(_) => Err("a component exited unexpectedly".into()),
         }
     }
 }
 
-/// One machine of the fleet.
+/// A simulated node.
 struct Node {
-    machine: Arc<Machine>,
-    agent: Option<Part<Result<(), piecework_node::Error>>>,
+    host: Arc<SimulatedHost>,
+    agent: Option<RunningComponent<Result<(), piecework_node::Error>>>,
     max_pods: u32,
 }
 
-pub struct House {
+/// The components of one simulation.
+pub struct SimulatedCluster {
     seed: u64,
     fixture: Arc<Fixture>,
-    pub wire: Arc<Wire>,
+    pub network: Arc<Network>,
     pub clock: SimulatedClock,
     pub disk: Disk,
     store: Option<Arc<EmbeddedStore>>,
-    controllers: Vec<Option<Part<()>>>,
+    controllers: Vec<Option<RunningComponent<()>>>,
     nodes: Vec<Node>,
-    history: usize,
-    /// Starts of controllers so far: each is a candidate of its own.
-    lives: u64,
+    history_changes: usize,
+    /// Number of controller starts, which gives each a unique leader election identity.
+    controller_starts: u64,
 }
 
-fn text(error: impl Display) -> String {
+fn error_message(error: impl Display) -> String {
     error.to_string()
 }
 
-fn panicked(error: JoinError) -> String {
+fn describe_panic(error: JoinError) -> String {
     let payload = error.into_panic();
     let message = payload.downcast_ref::<String>().cloned().or_else(|| payload.downcast_ref::<&str>().map(|text| (*text).to_owned()));
     format!("a component panicked: {}", message.unwrap_or_default())
 }
 
-impl House {
-    pub fn new(seed: u64, fixture: Arc<Fixture>, wire: Arc<Wire>, clock: SimulatedClock) -> Result<Self, String> {
-        let mut random = Random::of(seed, "house", 0);
-        // A short history makes watches expire that were away for a while.
-        let history = random.pick(&[40, 400, 100_000]);
+impl SimulatedCluster {
+    pub fn new(seed: u64, fixture: Arc<Fixture>, network: Arc<Network>, clock: SimulatedClock) -> Result<Self, String> {
+        let mut random = Random::new(seed, "house", 0);
+        // A short history makes watches expire after a disconnection.
+        let history_changes = random.pick(&[40, 400, 100_000]);
         let nodes = random.pick(&[1, 1, 2, 3]);
-        let node = |number: usize, random: &mut Random| Node {
-            machine: Arc::new(Machine::new(seed, NODES[number])),
+        let node = |index: usize, random: &mut Random| Node {
+            host: Arc::new(SimulatedHost::new(seed, NODES[index])),
             agent: None,
             max_pods: random.pick(&MAX_PODS),
         };
-        let nodes = (0..nodes).map(|number| node(number, &mut random)).collect();
+        let nodes = (0..nodes).map(|index| node(index, &mut random)).collect();
         let controllers = (0..random.pick(&[1, 1, 2])).map(|_| None).collect();
-        Ok(House { seed, fixture, wire, clock, disk: Disk::new().map_err(text)?, store: None, controllers, nodes, history, lives: 0 })
+        Ok(SimulatedCluster { seed, fixture, network, clock, disk: Disk::new().map_err(error_message)?, store: None, controllers, nodes, history_changes, controller_starts: 0 })
     }
 
-    /// How many nodes and how many controllers there are.
+    /// Returns the numbers of nodes and controller instances.
     pub fn size(&self) -> (usize, usize) {
         (self.nodes.len(), self.controllers.len())
     }
 
-    pub fn machines(&self) -> impl Iterator<Item = &Machine> {
-        self.nodes.iter().map(|node| node.machine.as_ref())
+    pub fn hosts(&self) -> impl Iterator<Item = &SimulatedHost> {
+        self.nodes.iter().map(|node| node.host.as_ref())
     }
 
-    /// All components but the server.
-    fn parts(&self) -> Vec<Component> {
+    /// Returns all components except the server.
+    fn client_components(&self) -> Vec<Component> {
         let (nodes, controllers) = self.size();
         (0..controllers).map(Component::Controllers).chain((0..nodes).map(Component::Agent)).collect()
     }
 
-    /// All components, in the order in which they start.
+    /// Returns all components in start order.
     pub fn components(&self) -> Vec<Component> {
-        [Component::Server].into_iter().chain(self.parts()).collect()
+        [Component::Server].into_iter().chain(self.client_components()).collect()
     }
 
-    /// Opens what the disk has; None when the server is up already.
+    /// Opens the store, or returns `None` if it is already open.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the database cannot be opened.
     pub fn open_store(&mut self) -> Result<Option<Arc<EmbeddedStore>>, String> {
         if self.store.is_some() {
             return Ok(None);
         }
-        let store = self.disk.open(self.history)?;
+        let store = self.disk.open(self.history_changes)?;
         self.store = Some(Arc::clone(&store));
         Ok(Some(store))
     }
 
     /// Starts the API server on the open store.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is not open or the server cannot be initialized.
     pub async fn start_api(&mut self) -> Result<(), String> {
         let Some(store) = self.store.clone() else { return Err("the store is not open".into()) };
         let options = ServerOptions {
@@ -163,43 +173,47 @@ impl House {
             token_key: self.fixture.token_key.clone(),
         };
         let clock = self.clock.clone();
-        let identifiers = Random::of(self.seed, "identifiers", u64::from(self.disk.lives())).next();
-        let server = ApiServer::replayable(options, Arc::new(move || clock.now()), identifiers).await.map_err(text)?;
-        server.publish_root_ca(&self.fixture.ca_pem).await.map_err(text)?;
-        self.wire.serve(server);
+        let identifiers = Random::new(self.seed, "identifiers", u64::from(self.disk.generation())).next();
+        let server = ApiServer::with_seed(options, Arc::new(move || clock.now()), identifiers).await.map_err(error_message)?;
+        server.publish_root_ca(&self.fixture.ca_pem).await.map_err(error_message)?;
+        self.network.serve(server);
         Ok(())
     }
 
-    /// The power goes: connections break, unsynced writes are lost.
+    /// Simulates a power loss: connections break and unsynced writes are lost.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store's files cannot be copied.
     pub fn crash_server(&mut self) -> Result<(), String> {
         if self.store.is_none() {
             return Ok(());
         }
-        self.wire.take_down();
-        self.disk.crash().map_err(text)?;
+        self.network.take_down();
+        self.disk.crash().map_err(error_message)?;
         self.store = None;
         Ok(())
     }
 
-    /// Starts controllers or an agent that is down.
+    /// Starts a controller instance or an agent, unless it is already running.
     pub fn start(&mut self, component: Component) {
         match component {
-            Component::Controllers(number) => self.start_controllers(number),
-            Component::Agent(number) => self.start_agent(number),
+            Component::Controllers(index) => self.start_controllers(index),
+            Component::Agent(index) => self.start_agent(index),
             Component::Server => {}
         }
     }
 
-    fn start_controllers(&mut self, number: usize) {
-        let alone = self.controllers.len() == 1;
-        let Some(place) = self.controllers.get_mut(number).filter(|place| place.is_none()) else { return };
-        let (client, link) = self.wire.client(CONTROLLERS[number], true);
+    fn start_controllers(&mut self, index: usize) {
+        let is_single_instance = self.controllers.len() == 1;
+        let Some(slot) = self.controllers.get_mut(index).filter(|slot| slot.is_none()) else { return };
+        let (client, link) = self.network.client(CONTROLLERS[index], true);
         let clock: Arc<dyn Clock> = Arc::new(self.clock.clone());
-        self.lives += 1;
-        let identity = format!("{}-{}", CONTROLLERS[number], self.lives);
+        self.controller_starts += 1;
+        let identity = format!("{}-{}", CONTROLLERS[index], self.controller_starts);
         let options = ControllerOptions { local_zone: jiff::tz::TimeZone::UTC, ..ControllerOptions::default() };
         let task = tokio::spawn(async move {
-            if alone {
+            if is_single_instance {
                 piecework_controllers::run(client, clock, options).await;
             } else {
                 let elector =
@@ -207,13 +221,13 @@ impl House {
                 piecework_controllers::run_elected(&elector, client, clock, options).await;
             }
         });
-        *place = Some(Part { link, task, _stop: None });
+        *slot = Some(RunningComponent { link, task, _stop: None });
     }
 
-    fn start_agent(&mut self, number: usize) {
-        let Some(node) = self.nodes.get_mut(number).filter(|node| node.agent.is_none()) else { return };
-        let name = NODES[number];
-        let (client, link) = self.wire.client(name, true);
+    fn start_agent(&mut self, index: usize) {
+        let Some(node) = self.nodes.get_mut(index).filter(|node| node.agent.is_none()) else { return };
+        let name = NODES[index];
+        let (client, link) = self.network.client(name, true);
         let options = NodeOptions {
             node_name: name.into(),
             data_dir: self.disk.path(name),
@@ -226,42 +240,50 @@ impl House {
             host_shutdown: Default::default(),
         };
         let (stop, stopped) = watch::channel(false);
-        let runtime: Arc<Machine> = Arc::clone(&node.machine);
+        let runtime: Arc<SimulatedHost> = Arc::clone(&node.host);
         let run = piecework_node::run(options, client, runtime, self.fixture.images.clone(), Arc::new(self.clock.clone()), stopped);
-        node.agent = Some(Part { link, task: tokio::spawn(run), _stop: Some(stop) });
+        node.agent = Some(RunningComponent { link, task: tokio::spawn(run), _stop: Some(stop) });
     }
 
-    /// Ends controllers or an agent where they are.
+    /// Crashes a component if it is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it had already exited or panicked, or on an I/O error.
     pub async fn crash(&mut self, component: Component) -> Result<(), String> {
         match component {
-            Component::Controllers(number) => match self.controllers.get_mut(number).and_then(Option::take) {
-                Some(part) => part.crash().await,
+            Component::Controllers(index) => match self.controllers.get_mut(index).and_then(Option::take) {
+                Some(running) => running.crash().await,
                 None => Ok(()),
             },
-            Component::Agent(number) => match self.nodes.get_mut(number).and_then(|node| node.agent.take()) {
-                Some(part) => part.crash().await,
+            Component::Agent(index) => match self.nodes.get_mut(index).and_then(|node| node.agent.take()) {
+                Some(running) => running.crash().await,
                 None => Ok(()),
             },
             Component::Server => self.crash_server(),
         }
     }
 
-    /// All containers of that machine end.
-    pub fn reset_machine(&self, number: usize) {
-        if let Some(node) = self.nodes.get(number) {
-            node.machine.scripted.lose_all();
+    /// Loses all containers of a node.
+    pub fn reset_host(&self, index: usize) {
+        if let Some(node) = self.nodes.get(index) {
+            node.host.scripted.lose_all();
         }
     }
 
-    /// A part that ended by itself is a fault of its own.
+    /// Checks that all started components are still running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one has exited or panicked.
     pub async fn check_alive(&mut self) -> Result<(), String> {
-        for component in self.parts() {
-            let ended = match component {
-                Component::Controllers(number) => self.controllers[number].as_ref().is_some_and(|part| part.task.is_finished()),
-                Component::Agent(number) => self.nodes[number].agent.as_ref().is_some_and(|part| part.task.is_finished()),
+        for component in self.client_components() {
+            let has_exited = match component {
+                Component::Controllers(index) => self.controllers[index].as_ref().is_some_and(|running| running.task.is_finished()),
+                Component::Agent(index) => self.nodes[index].agent.as_ref().is_some_and(|running| running.task.is_finished()),
                 Component::Server => false,
             };
-            if ended {
+            if has_exited {
                 self.crash(component).await?;
             }
         }

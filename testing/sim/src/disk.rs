@@ -1,9 +1,8 @@
-//! The simulated disk: a directory in memory; a crash leaves what was synced.
+//! The simulated disk: a tmpfs directory in which only synced data survives a crash.
 //!
-//! In: crashes. Out: the store as it is found at the next start. Never: what was only acknowledged as relaxed (Events, Leases) and not
-//! synced since.
-//! In `CommitMode::Caller` every strict commit is in SQLite's log when it returns and unsynced relaxed ones are only in memory, so a copy
-//! of the files is what a machine that lost its power would find.
+//! With `CommitMode::Caller`, a strict commit is in SQLite's log when it returns, while unsynced
+//! relaxed commits (Events, Leases) are only in memory. A copy of the files is therefore the state
+//! after a power loss.
 
 use std::{
     fs, io,
@@ -19,34 +18,38 @@ use piecework_store::{
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-/// Batches that the auditor may be behind: it looks after everything else has run.
+/// How many batches the auditor may lag behind. It runs after all other tasks.
 const AUDIT_BUFFER_BATCHES: usize = 1 << 20;
 
 pub struct Disk {
     directory: TempDir,
-    lives: u32,
+    generation: u32,
 }
 
 impl Disk {
     pub fn new() -> io::Result<Self> {
-        let memory = Path::new("/dev/shm");
-        let parent = if memory.is_dir() { memory.to_path_buf() } else { std::env::temp_dir() };
-        Ok(Disk { directory: tempfile::Builder::new().prefix("piecework-sim-").tempdir_in(parent)?, lives: 0 })
+        let tmpfs = Path::new("/dev/shm");
+        let parent = if tmpfs.is_dir() { tmpfs.to_path_buf() } else { std::env::temp_dir() };
+        Ok(Disk { directory: tempfile::Builder::new().prefix("piecework-sim-").tempdir_in(parent)?, generation: 0 })
     }
 
-    /// Where other parts may keep files that survive crashes.
+    /// Returns a path for files that survive crashes.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    fn store(&self) -> PathBuf {
-        self.path(&format!("store-{}", self.lives))
+    fn store_path(&self) -> PathBuf {
+        self.path(&format!("store-{}", self.generation))
     }
 
-    /// Opens what the last crash left.
+    /// Opens the store as the last crash left it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the database cannot be opened.
     pub fn open(&self, history: usize) -> Result<Arc<EmbeddedStore>, String> {
-        let begun = Instant::now();
-        let clock: MonotonicClock = Arc::new(move || -> Duration { begun.elapsed() });
+        let start = Instant::now();
+        let clock: MonotonicClock = Arc::new(move || -> Duration { start.elapsed() });
         let options = EmbeddedOptions {
             commit_mode: CommitMode::Caller,
             clock,
@@ -55,14 +58,19 @@ impl Disk {
             watch_buffer_bytes: usize::MAX,
             ..EmbeddedOptions::default()
         };
-        EmbeddedStore::open(&self.store(), options).map_err(|error| error.to_string())
+        EmbeddedStore::open(&self.store_path(), options).map_err(|error| error.to_string())
     }
 
-    /// Takes away what was not synced. The store that is open now works on a directory that nobody will look at again.
+    /// Discards unsynced data by copying the files to a new directory. The open store keeps the old
+    /// directory, which is never read again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the files cannot be copied.
     pub fn crash(&mut self) -> io::Result<()> {
-        let before = self.store();
-        self.lives += 1;
-        let after = self.store();
+        let before = self.store_path();
+        self.generation += 1;
+        let after = self.store_path();
         fs::create_dir(&after)?;
         for name in [DATABASE_FILE.to_owned(), format!("{DATABASE_FILE}-wal")] {
             match fs::copy(before.join(&name), after.join(&name)) {
@@ -73,8 +81,8 @@ impl Disk {
         Ok(())
     }
 
-    /// How often the store was opened.
-    pub fn lives(&self) -> u32 {
-        self.lives
+    /// Returns the number of crashes so far.
+    pub fn generation(&self) -> u32 {
+        self.generation
     }
 }

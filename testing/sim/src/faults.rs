@@ -1,81 +1,82 @@
-//! Which faults happen, and when: drawn per request from the seed, so that each one has a name and can be switched off.
+//! Decides which faults are injected, and when.
 //!
-//! In: the seed, the requests of each client in their order, the faults that a shrunk run still allows. Out: at most one fault per request.
-//! Never: a fault after `heal`; a lie that no API server tells (a 409 for a create, a list older than one that was asked for consistently).
+//! At most one fault per request is drawn from the seed. Each has an ID, so that shrinking can
+//! disable it. Only behaviour that a real API server can show is injected: for example, a create
+//! never gets a spurious 409 and a consistent list is never stale.
 
 use std::{collections::BTreeMap, collections::BTreeSet, fmt, sync::Arc};
 
 use crate::{cluster::Component, random::Random};
 
-/// What can go wrong between a client and the API, and to the components.
+/// A fault of a request or a component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// Never arrives; the client sees a broken connection.
+pub enum FaultKind {
+    /// The request never arrives; the client sees a broken connection.
     LoseRequest,
-    /// Is carried out, but the answer never arrives.
-    LoseAnswer,
-    /// Arrives late.
+    /// The request is executed, but the response never arrives.
+    LoseResponse,
+    /// The request arrives late.
     DelayRequest,
-    /// The answer arrives late, when the world may have moved on.
-    DelayAnswer,
-    /// Arrives twice; the client sees the second answer.
+    /// The response arrives late and may be stale.
+    DelayResponse,
+    /// The request arrives twice; the client sees the second response.
     Duplicate,
-    /// 409 as after a lost race of two writers.
+    /// 409, as if a concurrent write had won.
     Conflict,
     /// 429 with Retry-After.
     TooManyRequests,
     /// 500.
     ServerError,
-    /// A watch that ends: in good order, by a broken connection, or in the middle of an event.
+    /// The watch ends cleanly, with a broken connection, or in the middle of an event.
     CutWatch,
-    /// A watch that is told 410: as its first event, or as its answer.
+    /// The watch gets a 410, as its first event or as the HTTP status.
     Gone,
-    /// A list that was made before, and is delivered after, other changes.
+    /// A list response is delivered after later changes.
     StaleList,
     CrashControllers,
     CrashAgent,
-    /// Store and API server: what was not synced is forgotten.
+    /// The store and API server crash and lose unsynced writes.
     CrashServer,
-    /// A component that neither hears nor is heard for a while.
-    CutOff,
-    /// All containers of a node end as if its machine had been reset.
-    ResetMachine,
-    /// The wall clock of everyone leaps, forward or back.
+    /// A component is temporarily disconnected from the network.
+    Partition,
+    /// All containers of a node are lost, as after a host reset.
+    ResetHost,
+    /// The shared wall clock jumps forward or backward.
     ClockJump,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for FaultKind {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, formatter)
     }
 }
 
-const WRITE: &[Kind] = &[
-    Kind::LoseRequest,
-    Kind::LoseAnswer,
-    Kind::DelayRequest,
-    Kind::DelayAnswer,
-    Kind::Duplicate,
-    Kind::TooManyRequests,
-    Kind::ServerError,
+const WRITE: &[FaultKind] = &[
+    FaultKind::LoseRequest,
+    FaultKind::LoseResponse,
+    FaultKind::DelayRequest,
+    FaultKind::DelayResponse,
+    FaultKind::Duplicate,
+    FaultKind::TooManyRequests,
+    FaultKind::ServerError,
 ];
-const UPDATE: &[Kind] = &[
-    Kind::LoseRequest,
-    Kind::LoseAnswer,
-    Kind::DelayRequest,
-    Kind::DelayAnswer,
-    Kind::Duplicate,
-    Kind::Conflict,
-    Kind::TooManyRequests,
-    Kind::ServerError,
+const UPDATE: &[FaultKind] = &[
+    FaultKind::LoseRequest,
+    FaultKind::LoseResponse,
+    FaultKind::DelayRequest,
+    FaultKind::DelayResponse,
+    FaultKind::Duplicate,
+    FaultKind::Conflict,
+    FaultKind::TooManyRequests,
+    FaultKind::ServerError,
 ];
-const READ: &[Kind] = &[Kind::LoseRequest, Kind::DelayRequest, Kind::DelayAnswer, Kind::TooManyRequests, Kind::ServerError];
-const LIST: &[Kind] = &[Kind::LoseRequest, Kind::DelayRequest, Kind::StaleList, Kind::TooManyRequests, Kind::ServerError];
-const WATCH: &[Kind] = &[Kind::LoseRequest, Kind::DelayRequest, Kind::CutWatch, Kind::CutWatch, Kind::Gone, Kind::TooManyRequests];
+const READ: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::DelayResponse, FaultKind::TooManyRequests, FaultKind::ServerError];
+const LIST: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::StaleList, FaultKind::TooManyRequests, FaultKind::ServerError];
+const WATCH: &[FaultKind] = &[FaultKind::LoseRequest, FaultKind::DelayRequest, FaultKind::CutWatch, FaultKind::CutWatch, FaultKind::Gone, FaultKind::TooManyRequests];
 
-/// What a request is, as far as faults are concerned.
+/// The kind of a request, which determines the faults that apply to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shape {
+pub enum RequestKind {
     Watch,
     List,
     Read,
@@ -85,31 +86,31 @@ pub enum Shape {
     Write,
 }
 
-impl Shape {
-    fn kinds(self) -> &'static [Kind] {
+impl RequestKind {
+    fn applicable_faults(self) -> &'static [FaultKind] {
         match self {
-            Shape::Watch => WATCH,
-            Shape::List => LIST,
-            Shape::Read => READ,
-            Shape::Update => UPDATE,
-            Shape::Write => WRITE,
+            RequestKind::Watch => WATCH,
+            RequestKind::List => LIST,
+            RequestKind::Read => READ,
+            RequestKind::Update => UPDATE,
+            RequestKind::Write => WRITE,
         }
     }
 }
 
-/// A fault that happened.
+/// A fault that was injected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Injected {
-    /// Client (or component) and number: what a shrunk run switches on or off.
+pub struct InjectedFault {
+    /// The client name and a sequence number. Shrinking disables faults by ID.
     pub id: String,
-    pub kind: Kind,
-    /// The request, or what was done.
-    pub what: String,
+    pub kind: FaultKind,
+    /// The affected request or action.
+    pub description: String,
 }
 
-impl fmt::Display for Injected {
+impl fmt::Display for InjectedFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} {} {}", self.id, self.kind, self.what)
+        write!(formatter, "{} {} {}", self.id, self.kind, self.description)
     }
 }
 
@@ -118,26 +119,29 @@ impl fmt::Display for Injected {
 pub struct Faults {
     seed: u64,
     per_thousand: u64,
-    /// Requests at which their component, or the server, crashes.
+    /// The rate of requests during which the client or the server crashes.
     crashes_per_thousand: u64,
-    /// Longest time that a request takes when nothing is wrong, in milliseconds.
+    /// The maximum latency of a request without a fault, in milliseconds.
     latency: u64,
-    /// Kinds of this seed: few at a time find what all together hide.
-    kinds: BTreeSet<Kind>,
+    /// The kinds enabled for this seed. Small subsets expose bugs that the full set masks.
+    kinds: BTreeSet<FaultKind>,
     allowed: Option<Arc<BTreeSet<String>>>,
     healed: bool,
-    asked: BTreeMap<&'static str, u64>,
-    pub injected: Vec<Injected>,
+    request_counts: BTreeMap<&'static str, u64>,
+    pub injected: Vec<InjectedFault>,
 }
 
 impl Faults {
+    /// Derives the fault rates from `seed`. If `allowed` is set, only faults with those IDs are
+    /// injected.
     pub fn new(seed: u64, allowed: Option<Arc<BTreeSet<String>>>) -> Self {
-        let mut random = Random::of(seed, "faults", 0);
+        let mut random = Random::new(seed, "faults", 0);
         let per_thousand = random.pick(&[0, 20, 50, 100, 200, 300]);
         let share = random.pick(&[250, 500, 1000]);
         let kinds = [WRITE, UPDATE, LIST, WATCH].concat().into_iter().filter(|_| random.chance(share)).collect();
         let crashes_per_thousand = random.pick(&[0, 0, 2, 6, 20]);
-        // Without latency all that follows from one event happens in one instant, and no crash comes in between.
+        // Without latency, all effects of an event happen in one instant and no crash can
+        // interleave.
         let latency = random.pick(&[0, 2, 30, 400]);
         Faults {
             seed,
@@ -147,55 +151,56 @@ impl Faults {
             kinds,
             allowed,
             healed: false,
-            asked: BTreeMap::new(),
+            request_counts: BTreeMap::new(),
             injected: Vec::new(),
         }
     }
 
-    /// Requests of all clients so far.
+    /// Returns the total number of requests so far.
     pub fn requests(&self) -> u64 {
-        self.asked.values().sum()
+        self.request_counts.values().sum()
     }
 
-    /// From now on nothing goes wrong any more.
+    /// Stops injecting faults.
     pub fn heal(&mut self) {
         self.healed = true;
     }
 
-    /// The fault of a client's next request, with the numbers that decide its details.
-    pub fn draw(&mut self, client: &'static str, shape: Shape, what: &str) -> (Option<Kind>, Random) {
-        let number = self.asked.entry(client).or_insert(0);
+    /// Draws the fault for a client's next request, and returns it with a generator for its
+    /// parameters.
+    pub fn draw(&mut self, client: &'static str, request_kind: RequestKind, description: &str) -> (Option<FaultKind>, Random) {
+        let number = self.request_counts.entry(client).or_insert(0);
         *number += 1;
         let number = *number;
-        let mut random = Random::of(self.seed, client, number);
+        let mut random = Random::new(self.seed, client, number);
         if self.healed {
             return (None, random);
         }
         let id = format!("{client}#{number}");
         if random.chance(self.crashes_per_thousand) {
-            let own = if matches!(Component::of_client(client), Component::Agent(_)) { Kind::CrashAgent } else { Kind::CrashControllers };
-            let kind = random.pick(&[own, own, Kind::CrashServer]);
-            return (self.inject(id, kind, what).then_some(kind), random);
+            let client_crash = if matches!(Component::from_client(client), Component::Agent(_)) { FaultKind::CrashAgent } else { FaultKind::CrashControllers };
+            let kind = random.pick(&[client_crash, client_crash, FaultKind::CrashServer]);
+            return (self.inject(id, kind, description).then_some(kind), random);
         }
         if !random.chance(self.per_thousand) {
             return (None, random);
         }
-        let kind = random.pick(shape.kinds());
-        let fault = self.kinds.contains(&kind) && self.inject(id, kind, what);
+        let kind = random.pick(request_kind.applicable_faults());
+        let fault = self.kinds.contains(&kind) && self.inject(id, kind, description);
         (fault.then_some(kind), random)
     }
 
-    /// Milliseconds that a request takes on its way.
+    /// Draws a request's latency in milliseconds.
     pub fn latency(&self, random: &mut Random) -> u64 {
         if self.healed { 0 } else { random.between(0, self.latency) }
     }
 
-    /// Notes a fault, if this run has it.
-    pub fn inject(&mut self, id: String, kind: Kind, what: &str) -> bool {
+    /// Records a fault and returns `true`, unless it is disabled in this run.
+    pub fn inject(&mut self, id: String, kind: FaultKind, description: &str) -> bool {
         if self.healed || self.allowed.as_ref().is_some_and(|allowed| !allowed.contains(&id)) {
             return false;
         }
-        self.injected.push(Injected { id, kind, what: what.to_owned() });
+        self.injected.push(InjectedFault { id, kind, description: description.to_owned() });
         true
     }
 }

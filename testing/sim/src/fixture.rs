@@ -1,6 +1,4 @@
-//! What all simulations of a process share and none changes: an image store with one image, certificates.
-//!
-//! In: nothing. Out: clones. Never: anything that a run could write.
+//! Read-only state shared by all simulations in a process.
 
 use std::fmt::Display;
 
@@ -11,6 +9,7 @@ use tempfile::TempDir;
 /// The image of every container.
 pub const IMAGE: &str = "busybox";
 
+/// An image store with one image, and TLS credentials.
 pub struct Fixture {
     pub images: ImageStore,
     pub kubelet_client: rustls::ClientConfig,
@@ -20,26 +19,31 @@ pub struct Fixture {
     _directory: TempDir,
 }
 
-fn text(error: impl Display) -> String {
+fn error_message(error: impl Display) -> String {
     error.to_string()
 }
 
 impl Fixture {
+    /// Creates the fixture in a temporary directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the certificates or the image store cannot be created.
     pub fn new() -> Result<Self, String> {
-        let directory = tempfile::tempdir().map_err(text)?;
-        let pki = Pki::open(&directory.path().join("pki")).map_err(text)?;
+        let directory = tempfile::tempdir().map_err(error_message)?;
+        let pki = Pki::open(&directory.path().join("pki")).map_err(error_message)?;
         let layout = directory.path().join("layout");
-        piecework_images::write_empty_layout(&layout).map_err(text)?;
-        let images = ImageStore::open(&directory.path().join("images")).map_err(text)?;
-        // The import works on a thread of its own, so it has a runtime of its own.
-        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(text)?;
-        runtime.block_on(images.import(&layout, Some(IMAGE))).map_err(text)?;
+        piecework_images::write_empty_layout(&layout).map_err(error_message)?;
+        let images = ImageStore::open(&directory.path().join("images")).map_err(error_message)?;
+        // The import uses a blocking thread, so keep it out of the simulation's runtime.
+        let runtime = tokio::runtime::Builder::new_current_thread().build().map_err(error_message)?;
+        runtime.block_on(images.import(&layout, Some(IMAGE))).map_err(error_message)?;
         Ok(Fixture {
             images,
-            token_key: pki.token_key().map_err(text)?,
+            token_key: pki.token_key().map_err(error_message)?,
             ca_pem: pki.ca_pem.clone(),
-            kubelet_client: pki.client_config("system:piecework:apiserver", &["system:masters"]).map_err(text)?,
-            agent: pki.server_config(&["127.0.0.1".into()]).map_err(text)?,
+            kubelet_client: pki.client_config("system:piecework:apiserver", &["system:masters"]).map_err(error_message)?,
+            agent: pki.server_config(&["127.0.0.1".into()]).map_err(error_message)?,
             _directory: directory,
         })
     }

@@ -1,7 +1,7 @@
-//! The machine under the agent: scripted containers whose behaviour the seed decides, start by start.
+//! A simulated host whose containers behave as the seed dictates.
 //!
-//! In: calls of the agent, the scripts of the workload. Out: what `ScriptedRuntime` answers, sometimes late or refused.
-//! Never: a second start of one attempt (the scripted runtime keeps the record that the auditors read).
+//! It wraps `ScriptedRuntime` and adds slow and failed starts. The auditors read the wrapped
+//! runtime's start history.
 
 use std::{
     collections::BTreeMap,
@@ -14,58 +14,59 @@ use piecework_scripted_runtime::{Behaviour, Outcome, ScriptedRuntime};
 
 use crate::{clock::SimulatedClock, random::Random};
 
-/// What the containers of one Job do.
+/// The behaviour of one Job's containers.
 #[derive(Debug, Clone)]
 pub struct Script {
-    /// Containers that fail, of a thousand.
-    pub failing: u64,
-    /// How long a container runs, in milliseconds: one of these.
-    pub milliseconds: Vec<u64>,
+    /// The container failure rate.
+    pub failures_per_thousand: u64,
+    /// Possible run times in milliseconds.
+    pub run_times_ms: Vec<u64>,
     /// Whether SIGTERM is ignored.
-    pub stubborn: bool,
+    pub ignores_sigterm: bool,
 }
 
-/// On Linux.
+/// The signal number on Linux.
 const SIGSEGV: i32 = 11;
 
-pub struct Machine {
+pub struct SimulatedHost {
     pub scripted: ScriptedRuntime,
     seed: u64,
     node: &'static str,
-    /// Starts that take a while or fail once, of a thousand.
-    slow: u64,
-    refused: u64,
+    /// This rate and the next are per thousand starts.
+    slow_start_rate: u64,
+    failed_start_rate: u64,
     scripts: Mutex<BTreeMap<String, (Script, u64)>>,
 }
 
-impl Machine {
+impl SimulatedHost {
     pub fn new(seed: u64, node: &'static str) -> Self {
-        let mut random = Random::of(seed, node, 0);
-        Machine {
+        let mut random = Random::new(seed, node, 0);
+        SimulatedHost {
             scripted: ScriptedRuntime::new(SimulatedClock::epoch()),
             seed,
             node,
-            slow: random.pick(&[0, 100, 500]),
-            refused: random.pick(&[0, 0, 50, 200]),
+            slow_start_rate: random.pick(&[0, 100, 500]),
+            failed_start_rate: random.pick(&[0, 0, 50, 200]),
             scripts: Mutex::default(),
         }
     }
 
-    /// Decides what containers of this name do.
+    /// Sets the script for containers with this name.
     pub fn script(&self, container: &str, script: Script) {
         self.scripts.lock().unwrap_or_else(PoisonError::into_inner).insert(container.to_owned(), (script, 0));
     }
 
-    /// The behaviour of the next start of this container name, and the numbers for its delay.
-    fn next(&self, container: &str) -> (Behaviour, Random) {
+    /// Returns the behaviour of the next container with this name, and a generator for its start
+    /// faults.
+    fn next_behaviour(&self, container: &str) -> (Behaviour, Random) {
         let mut scripts = self.scripts.lock().unwrap_or_else(PoisonError::into_inner);
         let Some((script, starts)) = scripts.get_mut(container) else {
-            return (Behaviour::default(), Random::of(self.seed, container, 0));
+            return (Behaviour::default(), Random::new(self.seed, container, 0));
         };
         *starts += 1;
-        let mut random = Random::of(self.seed, &format!("{container}@{}", self.node), *starts);
-        let after = Duration::from_millis(random.pick(&script.milliseconds));
-        let outcome = if random.chance(script.failing) {
+        let mut random = Random::new(self.seed, &format!("{container}@{}", self.node), *starts);
+        let after = Duration::from_millis(random.pick(&script.run_times_ms));
+        let outcome = if random.chance(script.failures_per_thousand) {
             match random.between(0, 9) {
                 0 => Outcome::OutOfMemory,
                 1 if after.is_zero() => Outcome::StartError("simulated: cannot execute".into()),
@@ -75,20 +76,20 @@ impl Machine {
         } else {
             Outcome::Code(0)
         };
-        let behaviour = Behaviour::ends(after, outcome);
-        (if script.stubborn { behaviour.ignores_term() } else { behaviour }, random)
+        let behaviour = Behaviour::exit_after(after, outcome);
+        (if script.ignores_sigterm { behaviour.ignores_term() } else { behaviour }, random)
     }
 }
 
 #[async_trait::async_trait]
-impl Runtime for Machine {
+impl Runtime for SimulatedHost {
     fn version(&self) -> String {
         self.scripted.version()
     }
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
-        let mut random = Random::of(self.seed, &spec.id, 0);
-        if random.chance(self.slow) {
+        let mut random = Random::new(self.seed, &spec.id, 0);
+        if random.chance(self.slow_start_rate) {
             tokio::time::sleep(Duration::from_millis(random.between(1, 1500))).await;
         }
         self.scripted.create_sandbox(spec).await
@@ -99,14 +100,14 @@ impl Runtime for Machine {
     }
 
     async fn start_container(&self, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
-        let (behaviour, mut random) = self.next(&spec.name);
-        if random.chance(self.slow) {
+        let (behaviour, mut random) = self.next_behaviour(&spec.name);
+        if random.chance(self.slow_start_rate) {
             tokio::time::sleep(Duration::from_millis(random.between(1, 1500))).await;
         }
-        if random.chance(self.refused) {
-            return Err(Error::Failed("simulated: the machine refuses this start".into()));
+        if random.chance(self.failed_start_rate) {
+            return Err(Error::Failed("simulated: failed to start the container".into()));
         }
-        // The behaviour of a name holds from its setting to the start, and nothing comes between the two.
+        // Nothing yields between these two calls, so no other start can replace the behaviour.
         self.scripted.script(&format!("name:{}", spec.name), behaviour);
         self.scripted.start_container(spec).await
     }

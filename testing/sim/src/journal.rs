@@ -1,12 +1,11 @@
-//! What happened, in order: for the reader of a failure, and to compare two runs of one seed.
-//!
-//! In: lines, with the simulated time. Out: all of them. Never: a value that differs between two runs of one seed.
+//! An ordered log of a simulation, used in failure reports and to compare two runs of one seed.
+//! Every line must be deterministic.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::clock::SimulatedClock;
 
-/// Clones write the same journal.
+/// The log. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct Journal(Arc<Mutex<Vec<String>>>);
 
@@ -15,13 +14,13 @@ impl Journal {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn note(&self, clock: &SimulatedClock, line: impl FnOnce() -> String) {
-        let at = clock.elapsed();
-        self.lines().push(format!("{:>5}.{:03} {}", at.as_secs(), at.subsec_millis(), line()));
+    pub fn record(&self, clock: &SimulatedClock, line: impl FnOnce() -> String) {
+        let elapsed = clock.elapsed();
+        self.lines().push(format!("{:>5}.{:03} {}", elapsed.as_secs(), elapsed.subsec_millis(), line()));
     }
 
-    /// A line without a time.
-    pub fn note_plain(&self, line: String) {
+    /// Appends a line without a timestamp.
+    pub fn record_untimed(&self, line: String) {
         self.lines().push(line);
     }
 

@@ -1,7 +1,8 @@
-//! The whole control plane in one thread under paused time: store, API server, controllers, scheduler and agent, with faults between them.
+//! Deterministic simulation of the whole control plane (development only).
 //!
-//! In: a seed. Out: the first law that was broken, with its story; the same for the same seed, always. Never: part of the product; real
-//! time, a thread, chance that does not come from the seed.
+//! The store, API server, controllers, scheduler and agents run on one thread with a paused clock
+//! and injected faults. All randomness comes from the seed, so a seed always reproduces the same
+//! journal and the same invariant violation.
 
 pub mod audit;
 mod clock;
@@ -25,40 +26,42 @@ mod backlog_tests;
 use std::{collections::BTreeSet, panic::AssertUnwindSafe, sync::Arc};
 
 use audit::Violation;
-use faults::{Faults, Injected};
+use faults::{Faults, InjectedFault};
 use fixture::Fixture;
 use futures::FutureExt;
 use journal::Journal;
 use simulation::Simulation;
 
-pub use simulation::{CALM, SETTLING};
+pub use simulation::{QUIET_PERIOD, SETTLE_TIMEOUT};
 
-/// What one simulation did.
+/// The result of one simulation.
 #[derive(Debug)]
 pub struct Report {
     pub seed: u64,
-    pub faults: Vec<Injected>,
+    pub faults: Vec<InjectedFault>,
     pub journal: Vec<String>,
     pub violation: Option<Violation>,
     pub jobs: usize,
     pub pods: usize,
     pub revisions: u64,
-    /// Requests of controllers and agents.
+    /// Number of requests sent by controllers and agents.
     pub requests: u64,
 }
 
-/// One thread, and time that goes on only when nobody has anything to do.
+/// Builds a single-threaded runtime whose clock advances only when all tasks are idle.
 fn runtime() -> tokio::runtime::Runtime {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // Nothing works on other threads here; should anything do so, its answers come when nothing else can be done.
+    // No work should run on other threads. If any does, its results are picked up only when the
+    // runtime is otherwise idle.
     let runtime = runtime.enable_all().start_paused(true).max_blocking_threads(1).global_queue_interval(u32::MAX).build();
-    runtime.expect("the operating system has an event loop for this process")
+    runtime.expect("failed to build the tokio runtime")
 }
 
-/// Simulates a seed. `allowed`: only these of its faults happen (None: all).
+/// Simulates one seed. If `allowed` is set, only faults with those IDs are injected.
 ///
 /// # Panics
-/// When the operating system refuses an event loop.
+///
+/// Panics if the tokio runtime cannot be built.
 pub fn simulate(fixture: &Arc<Fixture>, seed: u64, allowed: Option<Arc<BTreeSet<String>>>) -> Report {
     let runtime = runtime();
     let journal = Journal::default();
@@ -70,7 +73,7 @@ pub fn simulate(fixture: &Arc<Fixture>, seed: u64, allowed: Option<Arc<BTreeSet<
             Err(violation) => report.violation = Some(violation),
             Ok(mut simulation) => {
                 let outcome = AssertUnwindSafe(simulation.run()).catch_unwind().await;
-                let panicked = Err(Violation { law: "nothing panics", details: "see stderr".into() });
+                let panicked = Err(Violation { invariant: "nothing panics", details: "see stderr".into() });
                 report.violation = outcome.unwrap_or(panicked).err();
                 report.faults = simulation.take_faults();
                 (report.jobs, report.pods) = simulation.audit.counts();
@@ -78,7 +81,7 @@ pub fn simulate(fixture: &Arc<Fixture>, seed: u64, allowed: Option<Arc<BTreeSet<
                 report.requests = simulation.requests();
                 if report.violation.is_some() {
                     for line in simulation.audit.summary() {
-                        journal.note_plain(line);
+                        journal.record_untimed(line);
                     }
                 }
             }

@@ -1,15 +1,16 @@
-//! The simulation's only source of chance: everything follows from one root seed and a name.
+//! The simulation's only source of randomness.
 //!
-//! In: a seed and words that say what the numbers are for. Out: the same numbers on every machine and in every build.
-//! Never: the system's randomness, a hash that a library may change.
+//! Each stream is derived from the seed and a purpose string. The generator and hash are
+//! implemented here, so that results are identical on every host and across dependency updates.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): small, fast, and good enough to choose faults with.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// A stream of its own for each purpose, so that one more draw here does not shift all draws there.
-    pub fn of(seed: u64, purpose: &str, number: u64) -> Self {
+    /// Creates an independent stream per purpose and number, so that adding a draw to one does not
+    /// shift the others.
+    pub fn new(seed: u64, purpose: &str, number: u64) -> Self {
         let mut state = fnv(purpose.as_bytes()) ^ seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         state ^= number.wrapping_mul(0xd6e8_feb8_6659_fd93);
         let mut random = Random(state);
@@ -17,7 +18,7 @@ impl Random {
         random
     }
 
-    #[allow(clippy::should_implement_trait, reason = "a stream of numbers without an end is no iterator's business")]
+    #[allow(clippy::should_implement_trait, reason = "the stream is infinite, so an Option would only get in the way")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -26,16 +27,17 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Both ends included.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.next() % (high - low + 1)
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns `true` with probability `per_thousand / 1000`.
     pub fn chance(&mut self, per_thousand: u64) -> bool {
         self.next() % 1000 < per_thousand
     }
 
+    /// Returns a random element of `choices`, which must not be empty.
     pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[(self.next() % choices.len() as u64) as usize].clone()
     }
@@ -51,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_the_published_ones() {
+    fn matches_published_test_vectors() {
         // First outputs of SplitMix64 from state 1234567, as published with the algorithm.
         let mut random = Random(1_234_567);
         assert_eq!([random.next(), random.next()], [6_457_827_717_110_365_317, 3_203_168_211_198_807_973]);
@@ -59,8 +61,8 @@ mod tests {
     }
 
     #[test]
-    fn purposes_and_numbers_have_streams_of_their_own() {
-        let first = |purpose, number| Random::of(7, purpose, number).next();
+    fn streams_differ_by_purpose_and_number() {
+        let first = |purpose, number| Random::new(7, purpose, number).next();
         assert_eq!(first("a", 1), first("a", 1));
         assert_ne!(first("a", 1), first("a", 2));
         assert_ne!(first("a", 1), first("b", 1));

@@ -1,6 +1,5 @@
-//! One simulation: users and faults act, then everything heals, and all must come to rest with the right numbers.
-//!
-//! In: the house, the workload. Out: the first broken law. Never: real time.
+//! Drives one simulation: runs the workload under faults, heals the cluster, then waits for
+//! quiescence and checks the final state.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,136 +12,143 @@ use tokio::{
 };
 
 use crate::{
-    audit::{Audit, Violation, broken},
+    audit::{Audit, Violation, violated},
     clock::SimulatedClock,
-    cluster::{Component, House},
-    faults::{Faults, Kind},
+    cluster::{Component, SimulatedCluster},
+    faults::{Faults, FaultKind},
     fixture::Fixture,
     journal::Journal,
-    network::Wire,
+    network::Network,
     users::Users,
     workload::{Action, PodChange, Workload},
 };
 
-/// Simulated time after the last fault within which everything must be at rest.
-pub const SETTLING: Duration = Duration::from_secs(3600);
-/// Simulated time at rest in which no Job and no Pod is written.
-pub const CALM: Duration = Duration::from_secs(20);
-/// The longest that any part waits before it asks again (`piecework_client::informer::RECONNECT`), and a little.
-const LONGEST_BACKOFF: Duration = Duration::from_secs(31);
-/// How often the auditors look whether everything is at rest.
-const LOOK: Duration = Duration::from_secs(1);
-/// Users try again to create a Job after this long.
+/// The simulated time after the last fault within which the cluster must be quiescent.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// The simulated time for which a quiescent cluster must not write any Job or Pod.
+pub const QUIET_PERIOD: Duration = Duration::from_secs(20);
+/// Slightly more than the longest retry delay of any component
+/// (`piecework_client::informer::RECONNECT_BACKOFF`).
+const MAX_BACKOFF: Duration = Duration::from_secs(31);
+/// The interval between quiescence checks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a user retries a create.
 const CREATE_RETRY_MILLISECONDS: u64 = 2000;
-/// Deadline, from its start on, of a Job that could go on for ever after all faults have ended.
-const LAST_DEADLINE_SECONDS: u64 = 300;
-/// Creations whose answers a crash of the server may swallow.
+/// The `activeDeadlineSeconds` given, after healing, to Jobs that could otherwise run forever.
+const FALLBACK_DEADLINE_SECONDS: u64 = 300;
+/// How many create responses a server crash may lose.
 const CREATIONS_IN_FLIGHT: i64 = 8;
 
+/// The state of one simulation run.
 pub struct Simulation {
-    house: House,
+    cluster: SimulatedCluster,
     workload: Workload,
     users: Users,
     pub audit: Audit,
     journal: Journal,
     clock: SimulatedClock,
-    begun: Instant,
+    started_at: Instant,
     changes: Option<Watch>,
     faults_seen: usize,
     crashes: u64,
-    /// Crashes in the middle of a request.
-    wanted: UnboundedReceiver<(Component, u64)>,
+    /// Crashes triggered in the middle of a request.
+    crash_requests: UnboundedReceiver<(Component, u64)>,
     restarts: Vec<(Instant, Component)>,
 }
 
-/// What the simulation has to do next.
-enum Next {
+/// The next event that the simulation must handle.
+enum Wakeup {
     Batch(Option<piecework_store::Batch>),
     Crash(Component, u64),
-    Time,
+    Timer,
 }
 
-fn harness(error: impl ToString) -> Violation {
-    Violation { law: "the house stands", details: error.to_string() }
+fn harness_error(error: impl ToString) -> Violation {
+    Violation { invariant: "the cluster stays operational", details: error.to_string() }
 }
 
 impl Simulation {
     pub fn new(seed: u64, fixture: Arc<Fixture>, faults: Faults, journal: Journal) -> Result<Self, Violation> {
         let clock = SimulatedClock::start();
-        let (wire, wanted) = Wire::new(faults, clock.clone(), journal.clone());
-        let house = House::new(seed, fixture, Arc::clone(&wire), clock.clone()).map_err(harness)?;
-        let (client, _) = wire.client("users", false);
-        let (nodes, controllers) = house.size();
+        let (network, crash_requests) = Network::new(faults, clock.clone(), journal.clone());
+        let cluster = SimulatedCluster::new(seed, fixture, Arc::clone(&network), clock.clone()).map_err(harness_error)?;
+        let (client, _) = network.client("users", false);
+        let (nodes, controllers) = cluster.size();
         Ok(Simulation {
-            house,
+            cluster,
             workload: Workload::new(seed, nodes, controllers),
             users: Users::new(client),
             audit: Audit::default(),
             journal,
             clock,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             changes: None,
             faults_seen: 0,
             crashes: 0,
-            wanted,
+            crash_requests,
             restarts: Vec::new(),
         })
     }
 
-    pub fn take_faults(&self) -> Vec<crate::faults::Injected> {
-        std::mem::take(&mut self.house.wire.faults().injected)
+    pub fn take_faults(&self) -> Vec<crate::faults::InjectedFault> {
+        std::mem::take(&mut self.cluster.network.faults().injected)
     }
 
-    /// Requests of controllers and agents so far.
+    /// Returns the number of requests sent by controllers and agents.
     pub fn requests(&self) -> u64 {
-        self.house.wire.faults().requests()
+        self.cluster.network.faults().requests()
     }
 
+    /// Runs the simulation to the end.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violated invariant.
     pub async fn run(&mut self) -> Result<(), Violation> {
         self.start_all().await?;
-        for machine in self.house.machines() {
-            self.workload.jobs.iter().for_each(|job| machine.script(&job.container, job.script.clone()));
-            self.workload.cron_jobs.iter().for_each(|cron_job| machine.script(&cron_job.container, cron_job.script.clone()));
+        for host in self.cluster.hosts() {
+            self.workload.jobs.iter().for_each(|job| host.script(&job.container, job.script.clone()));
+            self.workload.cron_jobs.iter().for_each(|cron_job| host.script(&cron_job.container, cron_job.script.clone()));
         }
         let mut timeline = std::mem::take(&mut self.workload.timeline);
         timeline.reverse();
-        while let Some((at, action)) = timeline.pop() {
-            self.follow_until(self.begun + Duration::from_millis(at)).await?;
-            if let Some(again) = self.act(action).await? {
-                let at = at + CREATE_RETRY_MILLISECONDS;
-                if at > self.workload.chaos {
+        while let Some((time, action)) = timeline.pop() {
+            self.audit_until(self.started_at + Duration::from_millis(time)).await?;
+            if let Some(retry) = self.perform(action).await? {
+                let time = time + CREATE_RETRY_MILLISECONDS;
+                if time > self.workload.chaos_ms {
                     continue;
                 }
-                let place = timeline.partition_point(|(other, _)| *other > at);
-                timeline.insert(place, (at, again));
+                let position = timeline.partition_point(|(other, _)| *other > time);
+                timeline.insert(position, (time, retry));
             }
         }
-        self.follow_until(self.begun + Duration::from_millis(self.workload.chaos)).await?;
+        self.audit_until(self.started_at + Duration::from_millis(self.workload.chaos_ms)).await?;
         self.heal().await?;
-        self.come_to_rest().await
+        self.wait_for_quiescence().await
     }
 
     async fn start_all(&mut self) -> Result<(), Violation> {
-        for component in self.house.components() {
+        for component in self.cluster.components() {
             self.restart(component).await?;
         }
         Ok(())
     }
 
     async fn start_server(&mut self) -> Result<(), Violation> {
-        let Some(store) = self.house.open_store().map_err(harness)? else { return Ok(()) };
-        let page = store.list("", None, 0, None).await.map_err(harness)?;
+        let Some(store) = self.cluster.open_store().map_err(harness_error)? else { return Ok(()) };
+        let page = store.list("", None, 0, None).await.map_err(harness_error)?;
         if self.audit.revision > 0 {
-            self.audit.compare(&page.entries, page.revision)?;
+            self.audit.check_recovery(&page.entries, page.revision)?;
         }
-        self.changes = Some(store.watch("", page.revision).await.map_err(harness)?);
-        self.house.start_api().await.map_err(harness)
+        self.changes = Some(store.watch("", page.revision).await.map_err(harness_error)?);
+        self.cluster.start_api().await.map_err(harness_error)
     }
 
-    /// Audits everything that happens until then.
-    async fn follow_until(&mut self, until: Instant) -> Result<(), Violation> {
+    /// Audits changes and handles crashes and restarts until `deadline`.
+    async fn audit_until(&mut self, deadline: Instant) -> Result<(), Violation> {
         loop {
-            let restart = self.restarts.iter().map(|(at, _)| *at).min().filter(|at| *at < until);
+            let restart = self.restarts.iter().map(|(time, _)| *time).min().filter(|time| *time < deadline);
             let next = {
                 let changes = &mut self.changes;
                 let batch = async {
@@ -153,104 +159,104 @@ impl Simulation {
                 };
                 tokio::select! {
                     biased;
-                    batch = batch => Next::Batch(batch),
-                    Some((component, downtime)) = self.wanted.recv() => Next::Crash(component, downtime),
-                    () = sleep_until(restart.unwrap_or(until)) => Next::Time,
+                    batch = batch => Wakeup::Batch(batch),
+                    Some((component, downtime)) = self.crash_requests.recv() => Wakeup::Crash(component, downtime),
+                    () = sleep_until(restart.unwrap_or(deadline)) => Wakeup::Timer,
                 }
             };
             match (next, restart) {
-                (Next::Batch(batch), _) => self.take(batch)?,
-                (Next::Crash(component, downtime), _) => {
+                (Wakeup::Batch(batch), _) => self.audit_batch(batch)?,
+                (Wakeup::Crash(component, downtime), _) => {
                     self.crash(component).await?;
                     self.restarts.push((Instant::now() + Duration::from_millis(downtime), component));
                 }
-                (Next::Time, Some(now)) => {
-                    let due: Vec<Component> = self.restarts.extract_if(.., |(at, _)| *at <= now).map(|(_, component)| component).collect();
+                (Wakeup::Timer, Some(now)) => {
+                    let due: Vec<Component> = self.restarts.extract_if(.., |(time, _)| *time <= now).map(|(_, component)| component).collect();
                     for component in due {
                         self.restart(component).await?;
                     }
                 }
-                (Next::Time, None) => break,
+                (Wakeup::Timer, None) => break,
             }
         }
-        self.house.check_alive().await.map_err(harness)
+        self.cluster.check_alive().await.map_err(harness_error)
     }
 
     async fn crash(&mut self, component: Component) -> Result<(), Violation> {
-        self.journal.note(&self.clock, || format!("crash of {component:?}"));
+        self.journal.record(&self.clock, || format!("crash of {component:?}"));
         match component {
             Component::Server => self.crash_server(),
-            _ => self.house.crash(component).await.map_err(harness),
+            _ => self.cluster.crash(component).await.map_err(harness_error),
         }
     }
 
     async fn restart(&mut self, component: Component) -> Result<(), Violation> {
-        self.journal.note(&self.clock, || format!("start of {component:?}"));
+        self.journal.record(&self.clock, || format!("start of {component:?}"));
         match component {
             Component::Server => self.start_server().await?,
-            _ => self.house.start(component),
+            _ => self.cluster.start(component),
         }
         Ok(())
     }
 
-    fn take(&mut self, batch: Option<piecework_store::Batch>) -> Result<(), Violation> {
-        self.surplus();
+    fn audit_batch(&mut self, batch: Option<piecework_store::Batch>) -> Result<(), Violation> {
+        self.update_allowed_extra_pods();
         match batch {
-            Some(Ok(changes)) => self.audit.take(&changes, &mut |line| self.journal.note(&self.clock, || line)),
-            Some(Err(error)) => broken("every change reaches the auditors", error.to_string()),
-            None => broken("every change reaches the auditors", "the watch ended"),
+            Some(Ok(changes)) => self.audit.observe(&changes, &mut |line| self.journal.record(&self.clock, || line)),
+            Some(Err(error)) => violated("every change reaches the auditors", error.to_string()),
+            None => violated("every change reaches the auditors", "the watch ended"),
         }
     }
 
-    /// Pods that may exist beyond parallelism because somebody was not told of their creation.
-    fn surplus(&mut self) {
-        let faults = self.house.wire.faults();
+    /// Allows extra Pods for each new fault that may have hidden a creation from the controller.
+    fn update_allowed_extra_pods(&mut self) {
+        let faults = self.cluster.network.faults();
         for fault in &faults.injected[self.faults_seen..] {
-            let creation = fault.what.starts_with("POST") && fault.what.ends_with("/pods");
-            self.audit.surplus += match fault.kind {
-                Kind::LoseAnswer | Kind::Duplicate if creation => 1,
-                Kind::CrashServer => CREATIONS_IN_FLIGHT,
+            let creation = fault.description.starts_with("POST") && fault.description.ends_with("/pods");
+            self.audit.allowed_extra_pods += match fault.kind {
+                FaultKind::LoseResponse | FaultKind::Duplicate if creation => 1,
+                FaultKind::CrashServer => CREATIONS_IN_FLIGHT,
                 _ => 0,
             };
         }
         self.faults_seen = faults.injected.len();
     }
 
-    /// Does it; answers with what has to be tried again.
-    async fn act(&mut self, action: Action) -> Result<Option<Action>, Violation> {
+    /// Performs an action, and returns it if it must be retried.
+    async fn perform(&mut self, action: Action) -> Result<Option<Action>, Violation> {
         let fault = match action {
-            Action::Crash(Component::Controllers(_)) => Some(Kind::CrashControllers),
-            Action::Crash(Component::Agent(_)) => Some(Kind::CrashAgent),
-            Action::Crash(Component::Server) => Some(Kind::CrashServer),
-            Action::CutOff(_) => Some(Kind::CutOff),
-            Action::ResetMachine(_) => Some(Kind::ResetMachine),
-            Action::Leap(_) => Some(Kind::ClockJump),
+            Action::Crash(Component::Controllers(_)) => Some(FaultKind::CrashControllers),
+            Action::Crash(Component::Agent(_)) => Some(FaultKind::CrashAgent),
+            Action::Crash(Component::Server) => Some(FaultKind::CrashServer),
+            Action::Partition(_) => Some(FaultKind::Partition),
+            Action::ResetHost(_) => Some(FaultKind::ResetHost),
+            Action::ClockJump(_) => Some(FaultKind::ClockJump),
             _ => None,
         };
         if let Some(kind) = fault {
             self.crashes += 1;
-            if !self.house.wire.faults().inject(format!("house#{}", self.crashes), kind, &format!("{action:?}")) {
+            if !self.cluster.network.faults().inject(format!("cluster#{}", self.crashes), kind, &format!("{action:?}")) {
                 return Ok(None);
             }
         }
-        self.journal.note(&self.clock, || format!("action {action:?}"));
+        self.journal.record(&self.clock, || format!("action {action:?}"));
         match &action {
             Action::CreateJob(_) | Action::CreateCronJob(_) => return self.create(action).await,
             Action::Crash(component) => self.crash(*component).await?,
             Action::Restart(component) => self.restart(*component).await?,
-            Action::CutOff(component) => {
+            Action::Partition(component) => {
                 if let Some(client) = component.client() {
-                    self.house.wire.cut_off(client);
+                    self.cluster.network.partition(client);
                 }
             }
             Action::Reconnect(component) => {
                 if let Some(client) = component.client() {
-                    self.house.wire.reconnect(client);
+                    self.cluster.network.reconnect(client);
                 }
             }
-            Action::ResetMachine(number) => self.house.reset_machine(*number),
-            Action::Leap(seconds) => self.clock.leap(*seconds),
-            Action::DeleteJob(..) | Action::ChangeJob(..) | Action::Pod { .. } => self.meddle(&action).await,
+            Action::ResetHost(number) => self.cluster.reset_host(*number),
+            Action::ClockJump(seconds) => self.clock.jump(*seconds),
+            Action::DeleteJob(..) | Action::PatchJob(..) | Action::Pod { .. } => self.modify(&action).await,
         }
         Ok(None)
     }
@@ -264,57 +270,58 @@ impl Simulation {
         match outcome {
             Ok(()) => Ok(None),
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(Some(action)),
-            Err(kube::Error::Api(status)) => broken("the API accepts the workload", status.message.clone()),
+            Err(kube::Error::Api(status)) => violated("the API accepts the workload", status.message.clone()),
             Err(_) => Ok(Some(action)),
         }
     }
 
-    /// Changes of what exists. A refusal (it is gone, or may not be changed so) is no fault.
-    async fn meddle(&mut self, action: &Action) {
+    /// Modifies or deletes an object. Rejections are expected: the object may be gone or the field
+    /// immutable.
+    async fn modify(&mut self, action: &Action) {
         let outcome = match action {
             Action::DeleteJob(index, policy) => {
                 let name = &self.workload.jobs[*index].name;
-                self.audit.deletion_asked(name);
+                self.audit.expect_deletion(name);
                 self.users.delete_job(name, policy).await
             }
-            Action::ChangeJob(index, spec) => self.users.change_job(&self.workload.jobs[*index].name, spec).await,
+            Action::PatchJob(index, spec) => self.users.patch_job(&self.workload.jobs[*index].name, spec).await,
             Action::Pod { job, choice, change } => {
-                if *change == PodChange::TakeOwner {
-                    // Until it is adopted again, another one takes its place.
-                    self.audit.surplus += 1;
+                if *change == PodChange::RemoveOwner {
+                    // A replacement may run until the Pod is adopted again.
+                    self.audit.allowed_extra_pods += 1;
                 }
                 self.users.change_pod(&self.workload.jobs[*job].name, *choice, *change).await
             }
             _ => Ok(()),
         };
         if let Err(error) = outcome {
-            self.journal.note(&self.clock, || format!("refused: {error}"));
+            self.journal.record(&self.clock, || format!("rejected: {error}"));
         }
     }
 
     fn crash_server(&mut self) -> Result<(), Violation> {
         while let Some(Ok(batch)) = self.changes.as_mut().map(Watch::try_recv) {
-            self.take(Some(batch))?;
+            self.audit_batch(Some(batch))?;
         }
         self.changes = None;
-        self.house.crash_server().map_err(harness)
+        self.cluster.crash_server().map_err(harness_error)
     }
 
-    /// Everything runs, nothing is lost any more, and every Job may run.
+    /// Stops all faults, starts every component and lets every Job run to completion.
     async fn heal(&mut self) -> Result<(), Violation> {
-        self.journal.note(&self.clock, || "healed".into());
-        self.house.wire.faults().heal();
-        for client in self.house.components().into_iter().filter_map(Component::client) {
-            self.house.wire.reconnect(client);
+        self.journal.record(&self.clock, || "healed".into());
+        self.cluster.network.faults().heal();
+        for client in self.cluster.components().into_iter().filter_map(Component::client) {
+            self.cluster.network.reconnect(client);
         }
         self.start_all().await?;
         for job in &self.workload.jobs {
-            // A Job that is gone or has ended takes no harm.
+            // The patch is harmless if the Job is gone or has finished.
             let mut spec = json!({"parallelism": 2, "suspend": false});
-            if job.forgives_for_ever() {
-                spec["activeDeadlineSeconds"] = json!(LAST_DEADLINE_SECONDS);
+            if job.may_retry_forever() {
+                spec["activeDeadlineSeconds"] = json!(FALLBACK_DEADLINE_SECONDS);
             }
-            let _ = self.users.change_job(&job.name, &spec).await;
+            let _ = self.users.patch_job(&job.name, &spec).await;
         }
         for cron_job in &self.workload.cron_jobs {
             let _ = self.users.suspend_cron_job(&cron_job.name).await;
@@ -322,26 +329,26 @@ impl Simulation {
         Ok(())
     }
 
-    async fn come_to_rest(&mut self) -> Result<(), Violation> {
-        // Who was refused for long asks again only after a while; until then nothing is at rest, it only looks like it.
-        self.follow_until(Instant::now() + LONGEST_BACKOFF).await?;
-        let deadline = Instant::now() + SETTLING;
+    async fn wait_for_quiescence(&mut self) -> Result<(), Violation> {
+        // Components in backoff only appear idle, so wait until they have retried.
+        self.audit_until(Instant::now() + MAX_BACKOFF).await?;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
         loop {
-            self.follow_until(Instant::now() + LOOK).await?;
-            match self.audit.unsettled() {
+            self.audit_until(Instant::now() + POLL_INTERVAL).await?;
+            match self.audit.pending_work() {
                 None => break,
-                Some(why) if Instant::now() >= deadline => return broken("everything comes to rest", why),
+                Some(reason) if Instant::now() >= deadline => return violated("the cluster becomes quiescent", reason),
                 Some(_) => {}
             }
         }
-        self.audit.busy = 0;
-        self.follow_until(Instant::now() + CALM).await?;
-        if self.audit.busy > 0 {
-            return broken("at rest nothing is written", format!("{} writes of Jobs and Pods", self.audit.busy));
+        self.audit.write_count = 0;
+        self.audit_until(Instant::now() + QUIET_PERIOD).await?;
+        if self.audit.write_count > 0 {
+            return violated("no writes during quiescence", format!("{} writes of Jobs and Pods", self.audit.write_count));
         }
-        let all = |of: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
-            self.house.machines().flat_map(|machine| of(&machine.scripted)).collect()
+        let all = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
+            self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
-        self.audit.settle(&all(ScriptedRuntime::starts), &all(ScriptedRuntime::running))
+        self.audit.check_final_state(&all(ScriptedRuntime::starts), &all(ScriptedRuntime::running))
     }
 }

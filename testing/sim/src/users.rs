@@ -1,6 +1,5 @@
-//! The users' client: plain requests, without faults (but a server that is down refuses them too).
-//!
-//! In: actions. Out: requests. Never: a retry; whoever acts decides.
+//! The simulated users' API client. Its requests get no injected faults and are not retried, but
+//! they fail while the server is down.
 
 use http::{Method, Request, header};
 use serde_json::{Value, json};
@@ -23,37 +22,41 @@ impl Users {
         Users { client }
     }
 
-    async fn ask(&self, method: Method, path: &str, content_type: &str, body: &Value) -> Result<Value, kube::Error> {
+    async fn send(&self, method: Method, path: &str, content_type: &str, body: &Value) -> Result<Value, kube::Error> {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         let request = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, content_type).body(body);
         self.client.request(request.map_err(kube::Error::HttpError)?).await
     }
 
     pub async fn create_job(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.ask(Method::POST, JOBS, JSON, manifest).await.map(drop)
+        self.send(Method::POST, JOBS, JSON, manifest).await.map(drop)
     }
 
     pub async fn create_cron_job(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.ask(Method::POST, CRON_JOBS, JSON, manifest).await.map(drop)
+        self.send(Method::POST, CRON_JOBS, JSON, manifest).await.map(drop)
     }
 
     pub async fn suspend_cron_job(&self, name: &str) -> Result<(), kube::Error> {
-        self.ask(Method::PATCH, &format!("{CRON_JOBS}/{name}"), MERGE, &json!({"spec": {"suspend": true}})).await.map(drop)
+        self.send(Method::PATCH, &format!("{CRON_JOBS}/{name}"), MERGE, &json!({"spec": {"suspend": true}})).await.map(drop)
     }
 
     pub async fn delete_job(&self, name: &str, policy: &str) -> Result<(), kube::Error> {
         let options = json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
-        self.ask(Method::DELETE, &format!("{JOBS}/{name}"), JSON, &options).await.map(drop)
+        self.send(Method::DELETE, &format!("{JOBS}/{name}"), JSON, &options).await.map(drop)
     }
 
-    pub async fn change_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
-        self.ask(Method::PATCH, &format!("{JOBS}/{name}"), MERGE, &json!({ "spec": spec })).await.map(drop)
+    pub async fn patch_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
+        self.send(Method::PATCH, &format!("{JOBS}/{name}"), MERGE, &json!({ "spec": spec })).await.map(drop)
     }
 
-    /// Changes the Pod of the Job that the number chooses, if there is one.
+    /// Changes the Job's Pod that `choice` selects, if the Job has any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
     pub async fn change_pod(&self, job: &str, choice: u64, change: PodChange) -> Result<(), kube::Error> {
-        let pods = self.ask(Method::GET, PODS, JSON, &Value::Null).await?;
-        // By the generated label, or that of a Job with a selector of its own.
+        let pods = self.send(Method::GET, PODS, JSON, &Value::Null).await?;
+        // Match the generated label or the manual selector's label.
         let belongs = |pod: &&Value| ["job-name", "queue"].iter().any(|label| pod["metadata"]["labels"][label] == job);
         let items = pods["items"].as_array().into_iter().flatten();
         let names: Vec<&str> = items.filter(belongs).filter_map(|pod| pod["metadata"]["name"].as_str()).collect();
@@ -67,17 +70,17 @@ impl Users {
                 let condition =
                     json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "simulated"});
                 let status = json!({"status": {"conditions": [condition]}});
-                self.ask(Method::PATCH, &format!("{pod}/status"), STRATEGIC, &status).await?;
+                self.send(Method::PATCH, &format!("{pod}/status"), STRATEGIC, &status).await?;
                 self.delete_pod(&pod, None).await
             }
-            PodChange::TakeOwner => {
+            PodChange::RemoveOwner => {
                 let none = json!({"metadata": {"ownerReferences": null}});
-                self.ask(Method::PATCH, &pod, MERGE, &none).await.map(drop)
+                self.send(Method::PATCH, &pod, MERGE, &none).await.map(drop)
             }
             PodChange::Relabel => {
                 let names = ["queue", "controller-uid", "batch.kubernetes.io/controller-uid", "job-name", "batch.kubernetes.io/job-name"];
                 let none: serde_json::Map<String, Value> = names.iter().map(|name| ((*name).to_owned(), Value::Null)).collect();
-                self.ask(Method::PATCH, &pod, MERGE, &json!({"metadata": {"labels": none}})).await.map(drop)
+                self.send(Method::PATCH, &pod, MERGE, &json!({"metadata": {"labels": none}})).await.map(drop)
             }
         }
     }
@@ -87,6 +90,6 @@ impl Users {
         if let Some(grace) = grace {
             options["gracePeriodSeconds"] = json!(grace);
         }
-        self.ask(Method::DELETE, pod, JSON, &options).await.map(drop)
+        self.send(Method::DELETE, pod, JSON, &options).await.map(drop)
     }
 }

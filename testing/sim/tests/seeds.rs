@@ -1,18 +1,16 @@
-//! Seeds in the test suite, and that a seed is a replay. (Not beside the code: there the simulation would be compiled without
-//! optimisation.)
-//!
-//! In: seeds. Out: assertions. Never: a measure of real time.
+//! Runs a fixed set of seeds and checks determinism. These are integration tests because unit tests
+//! would compile the simulation without optimisation.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 
 use piecework_sim::{fixture::Fixture, search, simulate};
 
-/// As in the binary: a quarter of a simulation's time is allocation.
+/// Uses the production allocator, since allocation takes a quarter of a simulation's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds of every test run, beside the kept ones.
+/// The number of seeds run in addition to the regression seeds.
 const SEEDS: u64 = 200;
 
 fn fixture() -> Arc<Fixture> {
@@ -49,23 +47,23 @@ fn even_seeds_uphold_all_invariants() {
 
 #[test]
 fn regression_seeds_uphold_all_invariants() {
-    check_invariants(search::kept_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed)));
+    check_invariants(search::regression_seeds().into_iter().filter(|seed| !(1..=SEEDS).contains(seed)));
 }
 
-/// A seed whose run has crashes, faults and Pods gives the same journal twice: every revision with its key and value, every fault, every
-/// time.
+/// Two runs of a seed produce the same journal, including every revision, value, fault and
+/// timestamp.
 #[test]
-fn a_seed_is_a_replay() {
+fn simulation_is_deterministic() {
     let fixture = fixture();
     let mut compared = 0;
     for seed in [1, 2, 3, 5, 8] {
         let (first, second) = (simulate(&fixture, seed, None), simulate(&fixture, seed, None));
-        for (number, (one, other)) in first.journal.iter().zip(&second.journal).enumerate() {
-            assert_eq!(one, other, "seed {seed}, line {number}");
+        for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
+            assert_eq!(left, right, "seed {seed}, line {number}");
         }
         assert_eq!(first.journal.len(), second.journal.len(), "seed {seed}");
         assert_eq!(first.faults, second.faults, "seed {seed}");
         compared += first.journal.len();
     }
-    assert!(compared > 500, "{compared} lines compare nothing");
+    assert!(compared > 500, "only {compared} lines were compared");
 }

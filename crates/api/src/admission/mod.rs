@@ -1,8 +1,7 @@
-//! What admission decides from other objects: limits of a namespace, quotas, priorities. Pure: the API server looks up, these functions
-//! decide.
+//! Admission rules that depend on other objects, such as LimitRanges, quotas and PriorityClasses.
 //!
-//! In: the object that is written and the objects that govern it. Out: the completed object, amounts, or sentences that say why not.
-//! Never: a lookup, a clock, a rule that needs only the object itself (that is `validation`).
+//! These functions are pure: the API server looks up the governing objects and passes them in.
+//! Rules that need only the object itself are in `validation`.
 
 pub mod limit_range;
 pub mod pod_resources;

@@ -1,43 +1,47 @@
-//! What a Pod asks for as a whole (spec/jobs.md 11).
+//! Computes a Pod's total resource requests and limits (spec/jobs.md 11).
 //!
-//! In: a Pod's spec. Out: amounts per resource. Never: an error; what does not parse was refused by validation and counts as nothing.
+//! Malformed quantities are skipped because validation rejects them.
 
 use crate::quantity::Quantity;
 use piecework_json::Value;
 use std::collections::BTreeMap;
 
-/// Amounts by the name of their resource.
+/// Quantities keyed by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// The quantities of a map such as `resources.requests`.
+/// Parses a resource list such as `resources.requests`, skipping malformed entries.
 pub fn amounts(map: &Value) -> Amounts {
     let entries = map.as_object().into_iter().flatten();
     entries.filter_map(|(name, text)| Some((name.to_string(), Quantity::parse(text.as_str()?).ok()?))).collect()
 }
 
-/// Adds every amount.
-pub fn add(to: &mut Amounts, more: &Amounts) {
-    for (name, amount) in more {
-        let sum = to.get(name).copied().unwrap_or_default().plus(*amount);
-        to.insert(name.clone(), sum);
+/// Adds each amount in `other` to `total`.
+pub fn add(total: &mut Amounts, other: &Amounts) {
+    for (name, amount) in other {
+        let sum = total.get(name).copied().unwrap_or_default().plus(*amount);
+        total.insert(name.clone(), sum);
     }
 }
 
-/// The containers' `requests` or `limits`: app containers and sidecars together, or what start-up needs at its peak if that is more.
-pub fn of_containers(spec: &Value, list: &str) -> Amounts {
-    let each = |field: &str| spec[field].as_array().into_iter().flatten();
+/// Aggregates the containers' `requests` or `limits`, as selected by `list`.
+///
+/// Each amount is the sum over app containers and sidecars, or the peak during initialization if
+/// that is larger.
+pub fn container_totals(spec: &Value, list: &str) -> Amounts {
+    let containers = |field: &str| spec[field].as_array().into_iter().flatten();
     let mut running = Amounts::new();
-    for container in each("containers") {
+    for container in containers("containers") {
         add(&mut running, &amounts(&container["resources"][list]));
     }
     let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in each("initContainers") {
-        // Only what it names itself: the sidecars' other resources are part of what runs.
+    for container in containers("initContainers") {
+        // Only resources this container lists can raise the peak. The sidecars' other resources are
+        // already part of the running total.
         for (name, own) in amounts(&container["resources"][list]) {
-            let now = own.plus(sidecars.get(&name).copied().unwrap_or_default());
-            peak.entry(name.clone()).and_modify(|most| *most = now.max(*most)).or_insert(now);
+            let current = own.plus(sidecars.get(&name).copied().unwrap_or_default());
+            peak.entry(name.clone()).and_modify(|max| *max = current.max(*max)).or_insert(current);
             if container["restartPolicy"] == "Always" {
-                sidecars.insert(name, now);
+                sidecars.insert(name, current);
             }
         }
     }
@@ -49,13 +53,14 @@ pub fn of_containers(spec: &Value, list: &str) -> Amounts {
     running
 }
 
-/// The Pod's: its own amounts replace those of its containers, overhead comes on top.
+/// Returns the Pod's effective `requests` or `limits`. Pod-level resources override the container
+/// totals, and overhead is added.
 pub fn effective(spec: &Value, list: &str) -> Amounts {
-    let mut running = of_containers(spec, list);
+    let mut running = container_totals(spec, list);
     running.extend(amounts(&spec["resources"][list]));
     let mut overhead = amounts(&spec["overhead"]);
     if list == "limits" {
-        // Overhead only raises a limit that is there.
+        // Overhead is only added to limits that are set.
         overhead.retain(|name, _| running.contains_key(name));
     }
     add(&mut running, &overhead);

@@ -1,16 +1,15 @@
-//! Priority of Pods (spec/api.md 6.12, spec/jobs.md 11).
+//! Pod priority admission (spec/api.md 6.12, spec/jobs.md 11).
 //!
-//! In: the PriorityClasses, a new Pod. Out: the Pod with `priority`, `priorityClassName` and `preemptionPolicy`, or why not. Never: a Pod
-//! that says one number and the name of a class of another.
+//! An admitted Pod's `priority` and `preemptionPolicy` always match its `priorityClassName`.
 
 use crate::meta;
 use piecework_json::{Value, json};
 
-/// Highest value of a class that users make.
+/// Highest value allowed for a user-defined class.
 pub const HIGHEST_USER_PRIORITY: i64 = 1_000_000_000;
-/// Names with this prefix belong to the system.
+/// Name prefix reserved for system classes.
 pub const SYSTEM_PREFIX: &str = "system-";
-/// (name, value, description) of the classes that always exist.
+/// The built-in classes as `(name, value, description)`.
 pub const SYSTEM_CLASSES: [(&str, i64, &str); 2] = [
     (
         "system-cluster-critical",
@@ -41,18 +40,20 @@ pub enum PriorityError {
     PolicyMismatch { given: String, policy: String },
 }
 
-/// Sets what the Pod's class says, or the default class, or 0.
+/// Sets the Pod's priority fields from its class, falling back to the global default class and then
+/// to priority 0.
 ///
 /// # Errors
+///
 /// Fails if the named class does not exist or the Pod contradicts it.
-pub fn complete(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError> {
+pub fn resolve(classes: &[&Value], pod: &mut Value) -> Result<(), PriorityError> {
     let Some(spec) = pod.get_mut("spec").filter(|spec| spec.is_object()) else { return Ok(()) };
-    let named = spec["priorityClassName"].as_str().unwrap_or_default().to_owned();
-    let class = if named.is_empty() {
+    let class_name = spec["priorityClassName"].as_str().unwrap_or_default().to_owned();
+    let class = if class_name.is_empty() {
         classes.iter().filter(|class| class["globalDefault"] == true).min_by_key(|class| (value(class), meta::name(class)))
     } else {
-        let found = classes.iter().find(|class| meta::name(class) == named);
-        Some(found.ok_or(PriorityError::ClassNotFound(named))?)
+        let found = classes.iter().find(|class| meta::name(class) == class_name);
+        Some(found.ok_or(PriorityError::ClassNotFound(class_name))?)
     };
     let priority = class.map_or(0, |class| value(class));
     let policy = class.and_then(|class| class["preemptionPolicy"].as_str()).unwrap_or(DEFAULT_POLICY);
@@ -79,18 +80,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_class_decides() {
-        let class = |name: &str, value: i64, more: Value| {
+    fn resolves_priority_from_class() {
+        let class = |name: &str, value: i64, extra: Value| {
             let mut class = json!({"metadata": {"name": name}, "value": value});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| class[key] = value.clone());
+            extra.as_object().into_iter().flatten().for_each(|(key, value)| class[key] = value.clone());
             class
         };
         let high = class("high", 100, json!({"preemptionPolicy": "Never"}));
-        let usual = class("usual", 7, json!({"globalDefault": true, "preemptionPolicy": "PreemptLowerPriority"}));
+        let default_class = class("usual", 7, json!({"globalDefault": true, "preemptionPolicy": "PreemptLowerPriority"}));
         let rows = [
             (vec![], json!({}), Ok((json!(null), 0, "PreemptLowerPriority"))),
-            (vec![&high, &usual], json!({}), Ok((json!("usual"), 7, "PreemptLowerPriority"))),
-            (vec![&high, &usual], json!({"priorityClassName": "high"}), Ok((json!("high"), 100, "Never"))),
+            (vec![&high, &default_class], json!({}), Ok((json!("usual"), 7, "PreemptLowerPriority"))),
+            (vec![&high, &default_class], json!({"priorityClassName": "high"}), Ok((json!("high"), 100, "Never"))),
             (vec![&high], json!({"priorityClassName": "high", "priority": 100}), Ok((json!("high"), 100, "Never"))),
             (vec![&high], json!({"priorityClassName": "low"}), Err("no PriorityClass with name low was found")),
             (vec![&high], json!({"priority": 5}), Err("the integer value of priority (5) must not be provided")),
@@ -98,7 +99,7 @@ mod tests {
         ];
         for (classes, spec, expected) in rows {
             let mut pod = json!({"spec": spec});
-            match (complete(&classes, &mut pod), expected) {
+            match (resolve(&classes, &mut pod), expected) {
                 (Ok(()), Ok((name, priority, policy))) => {
                     let spec = &pod["spec"];
                     assert_eq!(
@@ -106,7 +107,7 @@ mod tests {
                         (&name, &json!(priority), &json!(policy))
                     );
                 }
-                (Err(why), Err(expected)) => assert!(why.to_string().starts_with(expected), "{why}"),
+                (Err(error), Err(expected)) => assert!(error.to_string().starts_with(expected), "{error}"),
                 other => panic!("{spec}: {other:?}"),
             }
         }

@@ -1,46 +1,48 @@
-//! The class of claims that name none (upstream's DefaultStorageClass), and what keeps storage that is in use
-//! (StorageObjectInUseProtection).
+//! Storage admission, equivalent to upstream's `DefaultStorageClass` and
+//! `StorageObjectInUseProtection` plugins.
 //!
-//! In: the classes, a new claim or volume. Out: the object completed. Never: a class for a claim that asks for none by the name "".
+//! A claim opts out of the default class by setting its class to the empty string.
 
 use piecework_json::{Value, json};
 
-pub use crate::volume_binding::OLD_CLASS;
+pub use crate::volume_binding::LEGACY_CLASS_ANNOTATION;
 use crate::{meta, quantity::Quantity};
 
-const IS_DEFAULT: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] = ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// The class that a claim or a volume names.
-pub fn named(object: &Value) -> Option<&str> {
-    object["metadata"]["annotations"][OLD_CLASS].as_str().or(object["spec"]["storageClassName"].as_str())
+/// Returns the storage class of a claim or volume. The legacy annotation takes precedence over the
+/// spec.
+pub fn class_name(object: &Value) -> Option<&str> {
+    object["metadata"]["annotations"][LEGACY_CLASS_ANNOTATION].as_str().or(object["spec"]["storageClassName"].as_str())
 }
 
-/// Whether claims without a class get this one.
+/// Returns true if the class is annotated as a default.
 pub fn is_default(class: &Value) -> bool {
     meta::annotations(class)
-        .is_some_and(|annotations| IS_DEFAULT.iter().any(|name| annotations.get(name).is_some_and(|value| value == "true")))
+        .is_some_and(|annotations| DEFAULT_CLASS_ANNOTATIONS.iter().any(|name| annotations.get(name).is_some_and(|value| value == "true")))
 }
 
-/// How much a claim asks for.
-pub fn requested(claim: &Value) -> Quantity {
+/// Returns the claim's storage request, or zero if it is missing.
+pub fn requested_storage(claim: &Value) -> Quantity {
     Quantity::parse(claim["spec"]["resources"]["requests"]["storage"].as_str().unwrap_or_default()).unwrap_or_default()
 }
 
-/// Gives a claim that says nothing the default class: of several the newest, then the first by name.
-pub fn complete(classes: &[&Value], claim: &mut Value) {
-    if named(claim).is_some() || !claim["spec"].is_object() {
+/// Assigns the default class to a claim that has none. With several defaults the newest wins, and
+/// ties are broken by name.
+pub fn apply_default(classes: &[&Value], claim: &mut Value) {
+    if class_name(claim).is_some() || !claim["spec"].is_object() {
         return;
     }
     let created = |class: &Value| class["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_owned();
     let mut defaults: Vec<&&Value> = classes.iter().filter(|class| is_default(class)).collect();
-    defaults.sort_by(|one, other| created(other).cmp(&created(one)).then_with(|| meta::name(one).cmp(meta::name(other))));
+    defaults.sort_by(|left, right| created(right).cmp(&created(left)).then_with(|| meta::name(left).cmp(meta::name(right))));
     if let Some(class) = defaults.first() {
         claim["spec"]["storageClassName"] = json!(meta::name(class));
     }
 }
 
-/// Adds a finalizer that is not there yet.
-pub fn protect(object: &mut Value, finalizer: &str) {
+/// Adds `finalizer` unless it is already present.
+pub fn add_finalizer(object: &mut Value, finalizer: &str) {
     if meta::finalizers(object).contains(&finalizer) {
         return;
     }
@@ -58,27 +60,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_default_is_taken_and_nothing_is_overridden() {
-        let class = |name: &str, default: &str, created: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {(IS_DEFAULT[0]): default}}});
-        let (old, new, no) =
+    fn applies_newest_default_only_when_unset() {
+        let class = |name: &str, default: &str, created: &str| json!({"metadata": {"name": name, "creationTimestamp": created, "annotations": {(DEFAULT_CLASS_ANNOTATIONS[0]): default}}});
+        let (old, new, non_default) =
             (class("old", "true", "2026-01-01T00:00:00Z"), class("new", "true", "2026-02-01T00:00:00Z"), class("no", "false", ""));
-        // classes, what the claim says, what it gets
+        // (classes, class in the claim, expected class)
         let cases = [
-            (vec![&old, &new, &no], Value::Null, json!("new")),
-            (vec![&old, &no], Value::Null, json!("old")),
-            (vec![&no], Value::Null, Value::Null),
+            (vec![&old, &new, &non_default], Value::Null, json!("new")),
+            (vec![&old, &non_default], Value::Null, json!("old")),
+            (vec![&non_default], Value::Null, Value::Null),
             (vec![&old], json!(""), json!("")),
             (vec![&old], json!("own"), json!("own")),
         ];
-        for (classes, own, wanted) in cases {
-            let mut claim = json!({"spec": {"storageClassName": own}});
-            complete(&classes, &mut claim);
-            assert_eq!(claim["spec"]["storageClassName"], wanted);
+        for (classes, specified, expected) in cases {
+            let mut claim = json!({"spec": {"storageClassName": specified}});
+            apply_default(&classes, &mut claim);
+            assert_eq!(claim["spec"]["storageClassName"], expected);
         }
         let mut object = json!({});
-        protect(&mut object, "a");
-        protect(&mut object, "a");
-        protect(&mut object, "b");
+        add_finalizer(&mut object, "a");
+        add_finalizer(&mut object, "a");
+        add_finalizer(&mut object, "b");
         assert_eq!(meta::finalizers(&object), ["a", "b"]);
     }
 }

@@ -1,6 +1,4 @@
-//! A certificate request (PKCS #10, RFC 2986) in PEM.
-//!
-//! In: the text of `spec.request`. Out: the names and the key in it. Never: a request whose signature is not that of its own key.
+//! Parses PEM-encoded certificate requests (PKCS #10, RFC 2986) and verifies their self-signature.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -14,27 +12,28 @@ use x509_parser::{
 const BEGIN: &str = "-----BEGIN CERTIFICATE REQUEST-----";
 const END: &str = "-----END CERTIFICATE REQUEST-----";
 
-/// For whom a certificate is wanted.
+/// The subject and alternative names of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
     /// The subject's common name; empty when there is none.
     pub user: String,
-    /// Its organizations.
+    /// The subject's organizations.
     pub groups: Vec<String>,
-    /// Alternative names.
+    /// DNS subject alternative names.
     pub dns: Vec<String>,
+    /// IP subject alternative names.
     pub addresses: Vec<IpAddr>,
-    /// There are alternative names of other types.
-    pub other: bool,
+    /// True if there are alternative names of any other type.
+    pub has_other_sans: bool,
 }
 
-/// A request whose signature holds.
+/// A certificate request with a verified signature.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     pub names: Names,
-    /// DER of the subject, as it was written.
+    /// The subject's original DER encoding.
     pub subject: Vec<u8>,
-    /// DER of the public key with its algorithm (SubjectPublicKeyInfo).
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub public_key: Vec<u8>,
 }
 
@@ -54,7 +53,7 @@ pub enum RequestError {
     #[error("cannot parse the certificate request: {0}")]
     Malformed(String),
     /// The signature cannot be verified with the request's public key.
-    #[error("the signature of the certificate request does not hold: {0}")]
+    #[error("invalid certificate request signature: {0}")]
     InvalidSignature(String),
     /// The subject is ambiguous.
     #[error("the certificate request has more than one common name")]
@@ -62,17 +61,21 @@ pub enum RequestError {
 }
 
 impl Request {
+    /// Parses and verifies a PEM-encoded request.
+    ///
     /// # Errors
+    ///
     /// Fails unless `pem` is exactly one correctly signed request with at most one common name.
     pub fn parse(pem: &str) -> Result<Self, RequestError> {
-        let der = der(pem)?;
+        let der = decode_pem(pem)?;
         let (rest, request) = X509CertificationRequest::from_der(&der).map_err(|error| RequestError::Malformed(error.to_string()))?;
         if !rest.is_empty() {
             return Err(RequestError::Malformed("trailing data".into()));
         }
         request.verify_signature().map_err(|error| RequestError::InvalidSignature(error.to_string()))?;
         let info = &request.certification_request_info;
-        // Whoever approves it is shown the last by kubectl, and the certificate would be that of the first.
+        // kubectl shows the approver the last common name, but the certificate would authenticate
+        // as the first.
         if info.subject.iter_common_name().count() > 1 {
             return Err(RequestError::MultipleCommonNames);
         }
@@ -95,19 +98,19 @@ impl Names {
         match name {
             GeneralName::DNSName(name) => self.dns.push((*name).to_owned()),
             GeneralName::IPAddress(bytes) => {
-                let four = <[u8; 4]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
-                let address = four.or_else(|_| <[u8; 16]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv6Addr::from(bytes))));
+                let ipv4 = <[u8; 4]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv4Addr::from(bytes)));
+                let address = ipv4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(|bytes| IpAddr::from(Ipv6Addr::from(bytes))));
                 match address {
                     Ok(address) => self.addresses.push(address),
-                    Err(_) => self.other = true,
+                    Err(_) => self.has_other_sans = true,
                 }
             }
-            _ => self.other = true,
+            _ => self.has_other_sans = true,
         }
     }
 }
 
-fn der(pem: &str) -> Result<Vec<u8>, RequestError> {
+fn decode_pem(pem: &str) -> Result<Vec<u8>, RequestError> {
     // PEM parsers disagree on which blocks to skip, so with several blocks the approver could
     // review a different request from the one that is signed.
     if pem.matches("-----BEGIN").count() > 1 {
@@ -124,34 +127,34 @@ fn der(pem: &str) -> Result<Vec<u8>, RequestError> {
 mod tests {
     use super::*;
 
-    /// Made by `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/O=system:nodes/CN=system:node:n1" -addext
+    /// From `openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/O=system:nodes/CN=system:node:n1" -addext
     /// "subjectAltName=DNS:n1,IP:10.0.0.7"`.
     const FROM_OPENSSL: &str = include_str!("request_from_openssl.pem");
 
     #[test]
-    fn what_openssl_makes() {
+    fn parses_openssl_request() {
         let request = Request::parse(FROM_OPENSSL).unwrap();
         let expected = Names {
             user: "system:node:n1".into(),
             groups: vec!["system:nodes".into()],
             dns: vec!["n1".into()],
             addresses: vec![IpAddr::from([10, 0, 0, 7])],
-            other: false,
+            has_other_sans: false,
         };
         assert_eq!(request.names, expected);
         assert!(request.subject.len() > 20 && request.public_key.len() > 60);
     }
 
     #[test]
-    fn what_is_not_taken() {
+    fn rejects_invalid_requests() {
         let other = FROM_OPENSSL.replace("CERTIFICATE REQUEST", "CERTIFICATE");
-        // Another name, under the signature of the first.
+        // Change the name but keep the original signature.
         let body: String = FROM_OPENSSL.lines().filter(|line| !line.starts_with("--")).collect();
         let mut bytes = STANDARD.decode(body).unwrap();
-        let at = bytes.windows(2).position(|pair| pair == b"n1").unwrap();
-        bytes[at + 1] = b'2';
+        let offset = bytes.windows(2).position(|pair| pair == b"n1").unwrap();
+        bytes[offset + 1] = b'2';
         let forged = format!("{BEGIN}\n{}\n{END}\n", STANDARD.encode(bytes));
-        for (text, why) in [
+        for (text, expected) in [
             ("", "block type"),
             (other.as_str(), "block type"),
             (&format!("{BEGIN}\n!!\n{END}"), "base64"),
@@ -160,8 +163,8 @@ mod tests {
             (&format!("{other}{FROM_OPENSSL}"), "exactly one"),
             (&forged, "signature"),
         ] {
-            let refused = Request::parse(text).unwrap_err().to_string();
-            assert!(refused.contains(why), "{refused}");
+            let error = Request::parse(text).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

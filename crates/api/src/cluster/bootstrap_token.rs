@@ -1,9 +1,8 @@
-//! Bootstrap tokens (upstream's Secrets of type `bootstrap.kubernetes.io/token` in `kube-system`): what machines show before they have
-//! certificates.
+//! Bootstrap tokens, which authenticate nodes before they have certificates.
 //!
-//! In: tokens as text, Secrets, the time. Out: who a token is, and signatures under what a token's holder may trust (JWS, RFC 7515, HS256,
-//! detached). Never: a token whose Secret is not exactly of that type and name; a comparison of secrets that takes longer the more of it is
-//! right.
+//! As upstream, each token is a Secret of type `bootstrap.kubernetes.io/token` in `kube-system`,
+//! named after the token ID. Tokens also sign the cluster info with a detached HS256 JWS (RFC
+//! 7515). Token secrets are compared in constant time.
 
 use base64::{
     Engine,
@@ -15,31 +14,31 @@ use ring::hmac;
 
 use crate::{meta, time};
 
-/// Where the Secrets are.
+/// Namespace of bootstrap token Secrets.
 pub const NAMESPACE: &str = "kube-system";
-/// Their type.
+/// Type of bootstrap token Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Their names are this and the token's id.
+/// Secret name prefix, followed by the token ID.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
-/// User names of tokens are this and the token's id.
+/// User name prefix, followed by the token ID.
 pub const USER_PREFIX: &str = "system:bootstrap:";
-/// Group of all tokens; further ones of a token begin with it and a colon.
+/// Group of all bootstrap tokens. Extra groups start with this name and a colon.
 pub const GROUP: &str = "system:bootstrappers";
-/// Where the public description of the cluster is, under which tokens sign.
+/// Namespace of the public cluster info ConfigMap that tokens sign.
 pub const CLUSTER_INFO_NAMESPACE: &str = "kube-public";
-/// Its name.
+/// Name of the cluster info ConfigMap.
 pub const CLUSTER_INFO: &str = "cluster-info";
-/// The entry that is signed: a kubeconfig without a user.
+/// Key of the signed entry, a kubeconfig without credentials.
 pub const KUBECONFIG: &str = "kubeconfig";
-/// Entries with signatures are called this and the token's id.
+/// Key prefix of signature entries, followed by the token ID.
 pub const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
-/// Characters of a token's public part.
+/// Length of the public token ID.
 pub const ID_LENGTH: usize = 6;
-/// Characters of its secret part.
+/// Length of the token secret.
 pub const SECRET_LENGTH: usize = 16;
 
-/// Both parts of a token.
+/// A token's public ID and secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     pub id: String,
@@ -53,30 +52,30 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
-    /// `abcdef.0123456789abcdef`
+    /// Parses a token of the form `abcdef.0123456789abcdef`.
     pub fn parse(text: &str) -> Option<Self> {
         let (id, secret) = text.split_once('.')?;
-        let fits = |part: &str, length| part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
-        (fits(id, ID_LENGTH) && fits(secret, SECRET_LENGTH)).then(|| Token { id: id.into(), secret: secret.into() })
+        let is_valid = |part: &str, length| part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+        (is_valid(id, ID_LENGTH) && is_valid(secret, SECRET_LENGTH)).then(|| Token { id: id.into(), secret: secret.into() })
     }
 
     fn key(&self) -> hmac::Key {
         hmac::Key::new(hmac::HMAC_SHA256, self.secret.as_bytes())
     }
 
-    fn signed_text(&self, content: &str) -> (String, String) {
+    fn signing_input(&self, content: &str) -> (String, String) {
         let header = URL_SAFE_NO_PAD.encode(json!({"alg": "HS256", "kid": self.id}).to_string());
         (header.clone(), format!("{header}.{}", URL_SAFE_NO_PAD.encode(content)))
     }
 
-    /// A signature under `content`, without it.
+    /// Returns a detached JWS signature of `content`.
     pub fn sign(&self, content: &str) -> String {
-        let (header, text) = self.signed_text(content);
+        let (header, text) = self.signing_input(content);
         format!("{header}..{}", URL_SAFE_NO_PAD.encode(hmac::sign(&self.key(), text.as_bytes())))
     }
 
-    /// Whether a holder of this token signed `content`.
-    pub fn verifies(&self, content: &str, signature: &str) -> bool {
+    /// Returns true if `signature` is this token's signature of `content`.
+    pub fn verify(&self, content: &str, signature: &str) -> bool {
         let parts: Vec<&str> = signature.split('.').collect();
         let [header, "", tag] = parts.as_slice() else { return false };
         let decoded = URL_SAFE_NO_PAD.decode(header).ok().and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
@@ -85,18 +84,18 @@ impl Token {
         decoded["alg"] == "HS256" && decoded["kid"] == self.id.as_str() && hmac::verify(&self.key(), text.as_bytes(), &tag).is_ok()
     }
 
-    /// Whether `other` is the same, in a time that does not depend on how much of it is.
-    pub fn is(&self, other: &Token) -> bool {
+    /// Compares two tokens in constant time.
+    pub fn constant_time_eq(&self, other: &Token) -> bool {
         let tag = hmac::sign(&self.key(), self.id.as_bytes());
         hmac::verify(&other.key(), other.id.as_bytes(), tag.as_ref()).is_ok()
     }
 }
 
-/// What a Secret says of its token.
+/// A token and its settings, as stored in a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BootstrapToken {
     pub token: Token,
-    /// Groups of who shows it.
+    /// Groups that the bearer is authenticated with.
     pub groups: Vec<String>,
     pub authenticates: bool,
     pub signs: bool,
@@ -110,25 +109,27 @@ pub enum SecretError {
     #[error("the Secret is not of type {SECRET_TYPE} in {NAMESPACE}")]
     NotABootstrapSecret,
     /// `token-id` or `token-secret` is missing or malformed.
-    #[error("token-id or token-secret is not what a token has")]
+    #[error("token-id or token-secret is missing or malformed")]
     MalformedToken,
     /// The name does not match `token-id`.
-    #[error("the Secret's name is not that of the token")]
+    #[error("the Secret name does not match token-id")]
     NameMismatch,
     /// `expiration` is not a timestamp.
     #[error("expiration {value:?}: {reason}")]
     InvalidExpiration { value: String, reason: String },
     /// An extra group is not a valid bootstrapper group.
-    #[error("auth-extra-groups: {0:?} does not begin with {GROUP}: or has other characters than a-z, 0-9, : and -")]
+    #[error("auth-extra-groups: {0:?} must start with {GROUP}: and contain only a-z, 0-9, : and -")]
     InvalidGroup(String),
 }
 
 impl BootstrapToken {
-    /// `secret` as JSON of the API.
+    /// Reads a token from a Secret's JSON representation.
     ///
     /// # Errors
-    /// Why it is no token; for logs, not for who shows it.
-    pub fn of_secret(secret: &Value) -> Result<Self, SecretError> {
+    ///
+    /// Fails if the Secret's type, namespace, name or data is invalid. Log the error, but do not
+    /// return it to the bearer.
+    pub fn from_secret(secret: &Value) -> Result<Self, SecretError> {
         if secret["type"] != SECRET_TYPE || meta::namespace(secret) != NAMESPACE {
             return Err(SecretError::NotABootstrapSecret);
         }
@@ -148,7 +149,7 @@ impl BootstrapToken {
         };
         let mut groups = vec![GROUP.to_owned()];
         for group in text("auth-extra-groups").split(',').map(str::trim).filter(|group| !group.is_empty()) {
-            if !valid_group(group) {
+            if !is_valid_group(group) {
                 return Err(SecretError::InvalidGroup(group.to_owned()));
             }
             groups.push(group.to_owned());
@@ -163,21 +164,23 @@ impl BootstrapToken {
         })
     }
 
-    pub fn expired(&self, now: Timestamp) -> bool {
-        self.expires.is_some_and(|at| at <= now)
+    /// Returns true if the token has expired at `now`.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        self.expires.is_some_and(|expiry| expiry <= now)
     }
 }
 
-/// `system:bootstrappers:` and up to 256 of a-z, 0-9, `:` and `-`, the last a letter or digit.
-pub fn valid_group(group: &str) -> bool {
-    const LONGEST: usize = 256;
+/// Returns true for `system:bootstrappers:` followed by up to 256 of `a-z`, `0-9`, `:` and `-`,
+/// ending in a letter or digit.
+pub fn is_valid_group(group: &str) -> bool {
+    const MAX_LENGTH: usize = 256;
     let Some(rest) = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':')) else { return false };
-    let word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    rest.len() <= LONGEST && rest.bytes().all(|byte| word(byte) || byte == b':' || byte == b'-') && rest.bytes().last().is_some_and(word)
+    let is_alphanumeric = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+    rest.len() <= MAX_LENGTH && rest.bytes().all(|byte| is_alphanumeric(byte) || byte == b':' || byte == b'-') && rest.bytes().last().is_some_and(is_alphanumeric)
 }
 
-/// The Secret of a new token, for whoever makes one.
-pub fn secret(token: &Token, expires: Option<Timestamp>, extra_groups: &[String], description: &str) -> Value {
+/// Builds the Secret for a new token.
+pub fn build_secret(token: &Token, expires: Option<Timestamp>, extra_groups: &[String], description: &str) -> Value {
     let mut data = json!({
         "token-id": token.id, "token-secret": token.secret,
         "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
@@ -203,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_of_tokens() {
+    fn parses_and_compares_tokens() {
         assert!(Token::parse("abcdef.0123456789abcdef").is_some());
         for text in
             ["", "abcdef", "abcde.0123456789abcdef", "abcdef.0123456789abcde", "Abcdef.0123456789abcdef", "abcdef.0123456789abcdef.x"]
@@ -212,7 +215,7 @@ mod tests {
         }
         let token = Token::parse("abcdef.0123456789abcdef").unwrap();
         assert_eq!(format!("{token:?}"), "abcdef.<secret>");
-        assert!(token.is(&token.clone()) && !token.is(&Token::parse("abcdef.0123456789abcdee").unwrap()));
+        assert!(token.constant_time_eq(&token.clone()) && !token.constant_time_eq(&Token::parse("abcdef.0123456789abcdee").unwrap()));
     }
 
     #[test]
@@ -220,12 +223,12 @@ mod tests {
         let token = Token::parse("abcdef.0123456789abcdef").unwrap();
         let signature = token.sign("content");
         assert!(signature.starts_with("eyJhbGciOiJIUzI1NiIsImtpZCI6ImFiY2RlZiJ9.."), "{signature}");
-        assert!(token.verifies("content", &signature));
-        assert!(!token.verifies("other", &signature));
-        assert!(!Token::parse("abcdef.0123456789abcdee").unwrap().verifies("content", &signature));
-        assert!(!Token::parse("bbcdef.0123456789abcdef").unwrap().verifies("content", &signature));
+        assert!(token.verify("content", &signature));
+        assert!(!token.verify("other", &signature));
+        assert!(!Token::parse("abcdef.0123456789abcdee").unwrap().verify("content", &signature));
+        assert!(!Token::parse("bbcdef.0123456789abcdef").unwrap().verify("content", &signature));
         for text in ["", "a..b", "..", &signature.replace("..", ".x."), &signature[..signature.len() - 2]] {
-            assert!(!token.verifies("content", text), "{text}");
+            assert!(!token.verify("content", text), "{text}");
         }
     }
 
@@ -236,30 +239,30 @@ mod tests {
             json!({"type": SECRET_TYPE, "metadata": {"name": "bootstrap-token-abcdef", "namespace": "kube-system"}, "data": data})
         };
         let plain = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
-        let with = |more: &[(&'static str, &'static str)]| encode(&[&plain[..], more].concat());
-        let found = BootstrapToken::of_secret(&with(&[
+        let with = |extra: &[(&'static str, &'static str)]| encode(&[&plain[..], extra].concat());
+        let token = BootstrapToken::from_secret(&with(&[
             ("usage-bootstrap-authentication", "true"),
             ("expiration", "2026-01-01T00:00:00Z"),
             ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:b-c"),
         ]))
         .unwrap();
-        assert_eq!(found.groups, ["system:bootstrappers", "system:bootstrappers:a", "system:bootstrappers:b-c"]);
-        assert!(found.authenticates && !found.signs);
-        assert!(!found.expired("2025-12-31T23:59:59Z".parse().unwrap()) && found.expired("2026-01-01T00:00:00Z".parse().unwrap()));
-        for (secret, why) in [
+        assert_eq!(token.groups, ["system:bootstrappers", "system:bootstrappers:a", "system:bootstrappers:b-c"]);
+        assert!(token.authenticates && !token.signs);
+        assert!(!token.is_expired("2025-12-31T23:59:59Z".parse().unwrap()) && token.is_expired("2026-01-01T00:00:00Z".parse().unwrap()));
+        for (secret, expected) in [
             (with(&[("expiration", "soon")]), "expiration"),
             (with(&[("auth-extra-groups", "system:masters")]), "auth-extra-groups"),
             (with(&[("auth-extra-groups", "system:bootstrappers:")]), "auth-extra-groups"),
             (encode(&plain[..1]), "token-secret"),
         ] {
-            let refused = BootstrapToken::of_secret(&secret).unwrap_err().to_string();
-            assert!(refused.contains(why), "{refused}");
+            let error = BootstrapToken::from_secret(&secret).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
         }
         let mut other = with(&[]);
         other["metadata"]["name"] = json!("bootstrap-token-fedcba");
-        assert!(BootstrapToken::of_secret(&other).is_err());
+        assert!(BootstrapToken::from_secret(&other).is_err());
         other = with(&[]);
         other["type"] = json!("Opaque");
-        assert!(BootstrapToken::of_secret(&other).is_err());
+        assert!(BootstrapToken::from_secret(&other).is_err());
     }
 }

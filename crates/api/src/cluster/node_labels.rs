@@ -1,13 +1,13 @@
-//! Labels that a node may set on itself (upstream's NodeRestriction): with any other it could attract Pods that are meant for others.
+//! Labels that a node may set on itself, as in upstream's `NodeRestriction` plugin.
 //!
-//! In: a label's key. Out: whether the node's agent may write it. Never: a rule about labels without a reserved domain.
+//! Other labels in the reserved domains could let a node attract Pods meant for other nodes.
 
-/// Domains whose labels only administrators set, but for those below.
+/// Label domains reserved for administrators, with the exceptions below.
 const RESERVED_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
-/// Where nodes may set what they like.
-const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// What a node says of itself.
-const OWN_LABELS: [&str; 11] = [
+/// Domains in which nodes may set any label.
+const ALLOWED_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+/// Well-known labels that nodes may set.
+const ALLOWED_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "kubernetes.io/os",
     "kubernetes.io/arch",
@@ -21,10 +21,11 @@ const OWN_LABELS: [&str; 11] = [
     "beta.kubernetes.io/arch",
 ];
 
+/// Returns true if a node may set the label key on itself.
 pub fn may_set(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return true };
     let within = |domains: &[&str]| {
-        domains.iter().any(|known| domain.strip_suffix(known).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
+        domains.iter().any(|suffix| domain.strip_suffix(suffix).is_some_and(|rest| rest.is_empty() || rest.ends_with('.')))
     };
-    !within(&RESERVED_DOMAINS) || within(&OWN_DOMAINS) || OWN_LABELS.contains(&label)
+    !within(&RESERVED_DOMAINS) || within(&ALLOWED_DOMAINS) || ALLOWED_LABELS.contains(&label)
 }

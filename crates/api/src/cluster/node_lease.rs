@@ -1,6 +1,4 @@
-//! The Leases by which nodes say that they live.
-//!
-//! In: nothing. Out: where they are. Never: how long one is good (its node says that).
+//! Node heartbeat Leases.
 
-/// Each has the name of its node.
+/// Namespace of node Leases. Each Lease is named after its node.
 pub const NAMESPACE: &str = "kube-node-lease";

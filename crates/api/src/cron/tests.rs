@@ -1,4 +1,4 @@
-//! Tables of schedules and zones that are taken and refused. In: nothing. Never: anything but assertions.
+//! Tests for schedule and time zone parsing.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -8,7 +8,7 @@ fn bits(values: impl IntoIterator<Item = u32>) -> u64 {
     values.into_iter().fold(0, |bits, value| bits | 1 << value)
 }
 
-fn parsed(text: &str) -> Fields {
+fn schedule_fields(text: &str) -> Fields {
     match parse(text).unwrap().pattern {
         Pattern::Fields(fields) => fields,
         every => panic!("{text}: {every:?}"),
@@ -16,7 +16,7 @@ fn parsed(text: &str) -> Fields {
 }
 
 #[test]
-fn fields_that_are_taken() {
+fn parses_fields() {
     type Read = fn(&Fields) -> u64;
     let rows: &[(&str, Read, Vec<u32>)] = &[
         ("* * * * *", |f| f.minutes, (0..60).collect()),
@@ -43,12 +43,12 @@ fn fields_that_are_taken() {
         (" 3  4\t* * * ", |f| f.minutes, vec![3]),
     ];
     for (text, field, expected) in rows {
-        assert_eq!(field(&parsed(text)), bits(expected.iter().copied()), "{text}");
+        assert_eq!(field(&schedule_fields(text)), bits(expected.iter().copied()), "{text}");
     }
 }
 
 #[test]
-fn either_day_is_enough_unless_one_is_a_star() {
+fn matches_either_day_field_unless_one_is_wildcard() {
     for (text, any) in [
         ("0 0 13 * 5", false),
         ("0 0 13 * *", true),
@@ -59,18 +59,18 @@ fn either_day_is_enough_unless_one_is_a_star() {
         ("0 0 1,* * 5", true),
         ("0 0 1-31 * 5", false),
     ] {
-        assert_eq!(parsed(text).any_day, any, "{text}");
+        assert_eq!(schedule_fields(text).any_day, any, "{text}");
     }
-    let either = parsed("0 0 13 * 5");
+    let either = schedule_fields("0 0 13 * 5");
     for (day, weekday, matches) in [(13, 1, true), (12, 5, true), (13, 5, true), (12, 1, false)] {
         assert_eq!(either.day_matches(day, weekday), matches, "{day} {weekday}");
     }
-    assert!(!parsed("0 0 13 * *").day_matches(12, 5) && parsed("0 0 13 * *").day_matches(13, 2));
+    assert!(!schedule_fields("0 0 13 * *").day_matches(12, 5) && schedule_fields("0 0 13 * *").day_matches(13, 2));
 }
 
 #[test]
 fn macros_and_intervals() {
-    for (text, same) in [
+    for (text, equivalent) in [
         ("@yearly", "0 0 1 1 *"),
         ("@annually", "0 0 1 1 *"),
         ("@monthly", "0 0 1 * *"),
@@ -79,7 +79,7 @@ fn macros_and_intervals() {
         ("@midnight", "0 0 * * *"),
         ("@hourly", "0 * * * *"),
     ] {
-        assert_eq!(parse(text).unwrap(), parse(same).unwrap(), "{text}");
+        assert_eq!(parse(text).unwrap(), parse(equivalent).unwrap(), "{text}");
     }
     for (text, seconds) in [
         ("@every 5s", 5),
@@ -100,10 +100,10 @@ fn macros_and_intervals() {
 }
 
 #[test]
-fn schedules_that_are_refused() {
-    let no_number = |text: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing \"{text}\": invalid syntax");
-    let no_duration = |text: &str| format!("failed to parse duration @every {text}: time: invalid duration \"{text}\"");
-    for (text, why) in [
+fn rejects_invalid_schedules() {
+    let number_error = |text: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing \"{text}\": invalid syntax");
+    let duration_error = |text: &str| format!("failed to parse duration @every {text}: time: invalid duration \"{text}\"");
+    for (text, expected) in [
         ("", "empty spec string"),
         (" ", "expected exactly 5 fields, found 0: []"),
         ("* * * *", "expected exactly 5 fields, found 4: [* * * *]"),
@@ -122,44 +122,44 @@ fn schedules_that_are_refused() {
         ("1-2-3 * * * *", "too many hyphens: 1-2-3"),
         ("1/2/3 * * * *", "too many slashes: 1/2/3"),
         ("*/0 * * * *", "step of range should be a positive number: */0"),
-        ("*/x * * * *", &no_number("x")),
+        ("*/x * * * *", &number_error("x")),
         ("*/-5 * * * *", "negative number (-5) not allowed: -5"),
-        ("-1 * * * *", &no_number("")),
-        ("*-5 * * * *", &no_number("*")),
+        ("-1 * * * *", &number_error("")),
+        ("*-5 * * * *", &number_error("*")),
         (", * * * *", "no value: ,"),
-        ("a * * * *", &no_number("a")),
+        ("a * * * *", &number_error("a")),
         (
             "99999999999999999999 * * * *",
             "failed to parse int from 99999999999999999999: strconv.Atoi: parsing \"99999999999999999999\": value out of range",
         ),
-        ("0 0 L * *", &no_number("L")),
-        ("0 0 15W * *", &no_number("15W")),
-        ("0 0 * * 5#3", &no_number("5#3")),
-        ("0 0 * * 5L", &no_number("5L")),
-        ("0 0 * January *", &no_number("January")),
-        ("0 0 mon * *", &no_number("mon")),
+        ("0 0 L * *", &number_error("L")),
+        ("0 0 15W * *", &number_error("15W")),
+        ("0 0 * * 5#3", &number_error("5#3")),
+        ("0 0 * * 5L", &number_error("5L")),
+        ("0 0 * January *", &number_error("January")),
+        ("0 0 mon * *", &number_error("mon")),
         ("@Daily", "unrecognized descriptor: @Daily"),
         ("@daily ", "unrecognized descriptor: @daily "),
         ("@reboot", "unrecognized descriptor: @reboot"),
         ("@every", "unrecognized descriptor: @every"),
-        ("@every ", &no_duration("")),
+        ("@every ", &duration_error("")),
         ("@every 5", "failed to parse duration @every 5: time: missing unit in duration \"5\""),
         ("@every 5d", "failed to parse duration @every 5d: time: unknown unit \"d\" in duration \"5d\""),
         ("@every 5 s", "failed to parse duration @every 5 s: time: unknown unit \" s\" in duration \"5 s\""),
-        ("@every s", &no_duration("s")),
-        ("@every .s", &no_duration(".s")),
+        ("@every s", &duration_error("s")),
+        ("@every .s", &duration_error(".s")),
         ("@every 1h-5m", "failed to parse duration @every 1h-5m: time: unknown unit \"h-\" in duration \"1h-5m\""),
-        ("@every 2562048h", &no_duration("2562048h")),
+        ("@every 2562048h", &duration_error("2562048h")),
         ("TZ=Europe/Paris", "invalid schedule format: runtime error: slice bounds out of range [:-1]"),
         ("TZ=Nowhere 0 0 * * *", "provided bad location Nowhere: unknown time zone Nowhere"),
         ("CRON_TZ=Europe/Paris 0 0 * *", "expected exactly 5 fields, found 4: [0 0 * *]"),
     ] {
-        assert_eq!(parse(text).unwrap_err().to_string(), why, "{text:?}");
+        assert_eq!(parse(text).unwrap_err().to_string(), expected, "{text:?}");
     }
 }
 
 #[test]
-fn zones_in_front_are_noticed() {
+fn parses_time_zone_prefix() {
     for text in ["TZ=Europe/Paris 0 5 * * *", "CRON_TZ=Europe/Paris   0 5 * * *"] {
         let schedule = parse(text).unwrap();
         assert_eq!((schedule.zone.as_deref(), schedule.pattern), (Some("Europe/Paris"), parse("0 5 * * *").unwrap().pattern));
@@ -182,13 +182,13 @@ fn zones() {
         "EST5EDT",
         "Asia/Kathmandu",
     ] {
-        assert_eq!(zone_faults(name), Vec::<String>::new(), "{name}");
+        assert_eq!(validate_zone(name), Vec::<String>::new(), "{name}");
         assert_eq!(find_zone(name).unwrap().iana_name(), Some(name));
     }
     let explicit = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
-    assert_eq!(zone_faults(""), ["timeZone must be nil or non-empty string"]);
-    assert_eq!(zone_faults("Local"), [explicit]);
-    assert_eq!(zone_faults("LOCAL"), [explicit, "unknown time zone LOCAL"]);
+    assert_eq!(validate_zone(""), ["timeZone must be nil or non-empty string"]);
+    assert_eq!(validate_zone("Local"), [explicit]);
+    assert_eq!(validate_zone("LOCAL"), [explicit, "unknown time zone LOCAL"]);
     for name in ["../etc/passwd", ".", "a/./b", "-5", "a//b", "Europe/", "a b", "+02:00", "abcdefghijklmno", "\u{e9}"].into_iter().chain([
         "Europe/Atlantis",
         "europe/paris",
@@ -196,7 +196,7 @@ fn zones() {
         "Etc",
         "Zulu1",
     ]) {
-        assert_eq!(zone_faults(name), [format!("unknown time zone {name}")]);
+        assert_eq!(validate_zone(name), [format!("unknown time zone {name}")]);
     }
 }
 
@@ -205,7 +205,7 @@ proptest! {
     fn arbitrary_text_never_panics(text in ".*", fields in "[-0-9*?/,a-zA-Z ]{0,40}", duration in "@every [-+0-9.a-zµ]{0,24}") {
         for text in [&text, &fields, &duration] {
             let _ = parse(text);
-            let _ = zone_faults(text);
+            let _ = validate_zone(text);
         }
     }
 

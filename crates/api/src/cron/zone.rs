@@ -1,48 +1,53 @@
-//! Names of time zones: their shape (spec/jobs.md 7.1) and the IANA database that this binary carries.
+//! Time zone name validation and lookup (spec/jobs.md 7.1).
 //!
-//! In: a name. Out: its zone. Never: the machine's zone files, so that a name means the same everywhere.
+//! Lookups use the bundled IANA database, so a name means the same on every host.
 
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use std::sync::LazyLock;
 
-/// Longest part of a name between slashes.
-const PART_CHARACTERS: usize = 14;
+/// Maximum length of a slash-separated name component.
+const MAX_COMPONENT_LENGTH: usize = 14;
 
+/// An unknown time zone name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown time zone {0}")]
 pub struct ZoneError(pub String);
 
-/// All that is wrong with the name of a zone, in upstream's words.
-pub fn zone_faults(name: &str) -> Vec<String> {
+/// Validates a time zone name and returns upstream's error messages.
+pub fn validate_zone(name: &str) -> Vec<String> {
     if name.is_empty() {
         return vec!["timeZone must be nil or non-empty string".into()];
     }
-    let part_fits = |part: &str| {
-        (1..=PART_CHARACTERS).contains(&part.len())
+    let is_valid_part = |part: &str| {
+        (1..=MAX_COMPONENT_LENGTH).contains(&part.len())
             && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._+-".contains(&byte))
             && part != "."
             && part != ".."
             && !part.starts_with('-')
     };
-    if !name.split('/').all(part_fits) {
+    if !name.split('/').all(is_valid_part) {
         return vec![ZoneError(name.to_owned()).to_string()];
     }
-    let mut faults = vec![];
+    let mut errors = vec![];
     if name.eq_ignore_ascii_case("local") {
-        faults.push("timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".into());
+        errors.push("timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones".into());
     }
-    // Upstream knows a zone of that very name: the machine's own.
+    // Go resolves exactly "Local" to the host's zone, so upstream does not report it as unknown.
     if name != "Local" {
-        faults.extend(find_zone(name).err().map(|error| error.to_string()));
+        errors.extend(find_zone(name).err().map(|error| error.to_string()));
     }
-    faults
+    errors
 }
 
-/// The zone of that name, spelt exactly so.
+/// Looks up a time zone by its case-sensitive name.
+///
+/// # Errors
+///
+/// Fails if the name is not in the bundled database.
 pub fn find_zone(name: &str) -> Result<TimeZone, ZoneError> {
     static DATABASE: LazyLock<TimeZoneDatabase> = LazyLock::new(TimeZoneDatabase::bundled);
     let unknown = || ZoneError(name.to_owned());
     let zone = DATABASE.get(name).map_err(|_| unknown())?;
-    // The look-up ignores case; zone files, which other implementations read, do not.
+    // The lookup ignores case, but the zone files that other implementations read do not.
     if zone.iana_name() == Some(name) { Ok(zone) } else { Err(unknown()) }
 }

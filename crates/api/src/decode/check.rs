@@ -1,21 +1,22 @@
-//! A value against a type of the schema.
+//! Checks a value against its schema type.
 //!
-//! In: a value of any shape. Out: the value with only declared fields, normalised scalars and no nulls, and the paths of unknown fields; or
-//! the first mismatch with its path. Never: deeper recursion than the schema has.
+//! The checker drops nulls and unknown fields, normalizes scalars and stops at the first mismatch.
+//! Recursion depth is bounded by the schema.
 
 use std::fmt::{self, Display, Formatter, Write};
 
 use piecework_json::{Map, Value};
 
-use super::{MAXIMUM_REPORTED_FIELDS, scalars};
+use super::{MAX_REPORTED_FIELDS, scalars};
 use crate::schema::{Definition, DefinitionId, Field, Type};
 
-/// The most objects within one. Three bytes of a body make one, and defaults, owners and faults make kilobytes of each.
-pub const MAXIMUM_OBJECTS: usize = 100_000;
+/// Maximum number of nested objects. An object takes three bytes in a request but can grow to
+/// kilobytes through defaults, managed fields and errors.
+pub const MAX_OBJECTS: usize = 100_000;
 
 pub(super) struct Checker {
     root: &'static Definition,
-    /// The path of the value at hand: names with dots before them, indices in brackets.
+    /// Path of the current value, such as `spec.containers[0].name`.
     path: String,
     unknown: Vec<String>,
     keeps_empty: bool,
@@ -23,7 +24,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// `keeps_empty`: values that say nothing stay (`Field::says_nothing`).
+    /// Creates a checker. With `keeps_empty`, empty values that would be omitted are retained.
     pub(super) fn new(root: &'static Definition, keeps_empty: bool) -> Self {
         Checker { root, path: String::new(), unknown: Vec::new(), keeps_empty, objects: 0 }
     }
@@ -32,75 +33,77 @@ impl Checker {
         self.unknown
     }
 
-    pub(super) fn object(&mut self, value: Value) -> Result<Value, String> {
+    pub(super) fn check_object(&mut self, value: Value) -> Result<Value, String> {
         match value {
-            Value::Object(map) => self.fields(self.root, map).map_err(|misfit| misfit.to_string()),
+            Value::Object(map) => self.check_fields(self.root, map).map_err(|error| error.to_string()),
             other => Err(format!("json: cannot unmarshal {} into Go value of type {}", scalars::json_kind(&other), self.root.type_name())),
         }
     }
 
-    /// In place: to build the map anew would cost as much as the checks.
-    fn fields(&mut self, definition: &'static Definition, mut map: Map) -> Result<Value, Misfit> {
+    /// Checks a map in place, because rebuilding it would cost as much as the checks.
+    fn check_fields(&mut self, definition: &'static Definition, mut map: Map) -> Result<Value, CheckError> {
         self.objects += 1;
-        if self.objects > MAXIMUM_OBJECTS {
-            return Err(Misfit::Text(format!("{}: more than {MAXIMUM_OBJECTS} objects in one", self.path)));
+        if self.objects > MAX_OBJECTS {
+            return Err(CheckError::Message(format!("{}: more than {MAX_OBJECTS} nested objects", self.path)));
         }
-        let mut fault = None;
+        let mut first_error = None;
         map.retain(|name, value| {
-            if fault.is_some() {
+            if first_error.is_some() {
                 return false;
             }
             let field = definition.field(name);
-            if field.is_some_and(|field| self.passes(field, value)) {
+            if field.is_some_and(|field| self.accept_if_normalized(field, value)) {
                 return true;
             }
             let length = self.enter(name);
-            let kept = match field {
-                Some(field) => match self.value(definition, &field.field_type, value.take()) {
-                    Ok(Some(checked)) if self.keeps_empty || !field.says_nothing(&checked) => {
+            let keep = match field {
+                Some(field) => match self.check_value(definition, &field.field_type, value.take()) {
+                    Ok(Some(checked)) if self.keeps_empty || !field.omits(&checked) => {
                         *value = checked;
                         true
                     }
                     Ok(_) => false,
-                    Err(mut misfit) => {
-                        misfit.is_below(name);
-                        fault = Some(misfit);
+                    Err(mut error) => {
+                        error.push_field(name);
+                        first_error = Some(error);
                         false
                     }
                 },
                 None => {
-                    if self.unknown.len() < MAXIMUM_REPORTED_FIELDS {
+                    if self.unknown.len() < MAX_REPORTED_FIELDS {
                         self.unknown.push(self.path.clone());
                     }
                     false
                 }
             };
             self.path.truncate(length);
-            kept
+            keep
         });
-        fault.map_or(Ok(Value::Object(map)), Err)
+        first_error.map_or(Ok(Value::Object(map)), Err)
     }
 
-    /// Whether there is nothing to change and nothing to say, as nearly always. Then the value stays shared with the stored one.
-    fn passes(&mut self, field: &Field, value: &Value) -> bool {
-        let objects = if field.says_nothing(value) { None } else { objects_if_normal(&field.field_type, value) };
-        let objects = objects.filter(|more| self.objects + more <= MAXIMUM_OBJECTS);
+    /// Fast path: accepts a value that is already normalized, so it stays shared with the stored
+    /// object.
+    fn accept_if_normalized(&mut self, field: &Field, value: &Value) -> bool {
+        let objects = if field.omits(value) { None } else { count_if_normalized(&field.field_type, value) };
+        let objects = objects.filter(|count| self.objects + count <= MAX_OBJECTS);
         self.objects += objects.unwrap_or(0);
         objects.is_some()
     }
 
-    /// `parent` is the object that the path's field belongs to: messages name it. None stands for null.
-    fn value(&mut self, parent: &'static Definition, expected: &Type, value: Value) -> Result<Option<Value>, Misfit> {
+    /// Checks one value and returns `None` for null. `parent` is the enclosing type, which error
+    /// messages name.
+    fn check_value(&mut self, parent: &'static Definition, expected: &Type, value: Value) -> Result<Option<Value>, CheckError> {
         if value.is_null() {
             return Ok(None);
         }
         match (expected, value) {
-            (Type::Object(id), Value::Object(map)) => self.fields(id.get(), map).map(Some),
+            (Type::Object(id), Value::Object(map)) => self.check_fields(id.get(), map).map(Some),
             (Type::List(element), Value::Array(mut list)) => {
                 for (index, item) in list.iter_mut().enumerate() {
                     let length = self.path.len();
                     let _ = write!(self.path, "[{index}]");
-                    *item = self.value(parent, element, item.take())?.unwrap_or_else(|| empty(element));
+                    *item = self.check_value(parent, element, item.take())?.unwrap_or_else(|| zero_value(element));
                     self.path.truncate(length);
                 }
                 Ok(Some(Value::Array(list)))
@@ -108,24 +111,24 @@ impl Checker {
             (Type::Map(element), Value::Object(mut map)) => {
                 for (key, item) in map.iter_mut() {
                     let length = self.enter(key);
-                    *item = self.value(parent, element, item.take())?.unwrap_or_else(|| empty(element));
+                    *item = self.check_value(parent, element, item.take())?.unwrap_or_else(|| zero_value(element));
                     self.path.truncate(length);
                 }
-                // "No time" is no entry: typed clients cannot read it.
+                // Drop zero times, because typed clients cannot decode null entries.
                 if **element == Type::Time {
                     map.retain(|_, time| !time.is_null());
                 }
                 Ok(Some(Value::Object(map)))
             }
             (Type::Object(_) | Type::List(_) | Type::Map(_), other) => Err(mismatch(parent, scalars::json_kind(&other), expected)),
-            (scalar, value) => scalars::check(scalar, value).map_err(|fault| match fault {
-                scalars::Fault::Mismatch(found) => mismatch(parent, &found, scalar),
-                scalars::Fault::Malformed(why) => Misfit::Text(format!("{}: {why}", self.path)),
+            (scalar, value) => scalars::check(scalar, value).map_err(|error| match error {
+                scalars::ScalarError::Mismatch(found) => mismatch(parent, &found, scalar),
+                scalars::ScalarError::Malformed(reason) => CheckError::Message(format!("{}: {reason}", self.path)),
             }),
         }
     }
 
-    /// Extends the path by a name; out: the length to cut it back to.
+    /// Appends a name to the path and returns the previous length.
     fn enter(&mut self, name: &str) -> usize {
         let length = self.path.len();
         if length > 0 {
@@ -136,59 +139,60 @@ impl Checker {
     }
 }
 
-/// How many objects a value has that is as the checker would leave it; None of any other.
-fn objects_if_normal(expected: &Type, value: &Value) -> Option<usize> {
+/// Counts the objects in a value, or returns `None` if the value is not already normalized.
+fn count_if_normalized(expected: &Type, value: &Value) -> Option<usize> {
     match (expected, value) {
         (_, Value::Null) => None,
         (Type::Object(id), Value::Object(map)) => map.iter().try_fold(1, |objects, (name, value)| {
-            let field = id.get().field(name).filter(|field| !field.says_nothing(value))?;
-            Some(objects + objects_if_normal(&field.field_type, value)?)
+            let field = id.get().field(name).filter(|field| !field.omits(value))?;
+            Some(objects + count_if_normalized(&field.field_type, value)?)
         }),
-        (Type::List(element), Value::Array(list)) => list.iter().map(|item| objects_if_normal(element, item)).sum(),
-        (Type::Map(element), Value::Object(map)) => map.values().map(|item| objects_if_normal(element, item)).sum(),
-        _ => scalars::is_normal(expected, value).then_some(0),
+        (Type::List(element), Value::Array(list)) => list.iter().map(|item| count_if_normalized(element, item)).sum(),
+        (Type::Map(element), Value::Object(map)) => map.values().map(|item| count_if_normalized(element, item)).sum(),
+        _ => scalars::is_normalized(expected, value).then_some(0),
     }
 }
 
-/// Why a value does not fit.
-enum Misfit {
-    /// In upstream's words, which people search for, and programs look for: the path has only the names of fields, no indices and no keys.
+/// A schema check failure.
+enum CheckError {
+    /// A type mismatch in upstream's wording, which users and programs match on. The path omits
+    /// indices and map keys.
     Type {
         found: String,
         parent: String,
         expected: String,
         fields: Vec<String>,
     },
-    Text(String),
+    Message(String),
 }
 
-impl Misfit {
-    /// On the way back to the root: the field that it was found in.
-    fn is_below(&mut self, name: &str) {
-        if let Misfit::Type { fields, .. } = self {
+impl CheckError {
+    /// Records an enclosing field as the error propagates to the root.
+    fn push_field(&mut self, name: &str) {
+        if let CheckError::Type { fields, .. } = self {
             fields.push(name.to_owned());
         }
     }
 }
 
-impl Display for Misfit {
+impl Display for CheckError {
     fn fmt(&self, formatter: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Misfit::Type { found, parent, expected, fields } => {
+            CheckError::Type { found, parent, expected, fields } => {
                 let path: Vec<&str> = fields.iter().rev().map(String::as_str).collect();
                 write!(formatter, "json: cannot unmarshal {found} into Go struct field {parent}.{} of type {expected}", path.join("."))
             }
-            Misfit::Text(text) => formatter.write_str(text),
+            CheckError::Message(text) => formatter.write_str(text),
         }
     }
 }
 
-fn mismatch(parent: &Definition, found: &str, expected: &Type) -> Misfit {
-    Misfit::Type { found: found.to_owned(), parent: parent.short_name().to_owned(), expected: type_name(expected), fields: Vec::new() }
+fn mismatch(parent: &Definition, found: &str, expected: &Type) -> CheckError {
+    CheckError::Type { found: found.to_owned(), parent: parent.short_name().to_owned(), expected: type_name(expected), fields: Vec::new() }
 }
 
-/// What a null element of a list or map stands for.
-fn empty(element: &Type) -> Value {
+/// Returns the value that replaces a null list or map element.
+fn zero_value(element: &Type) -> Value {
     match element {
         Type::String | Type::Bytes => Value::from(""),
         Type::Quantity => Value::from("0"),

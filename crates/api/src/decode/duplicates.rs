@@ -1,15 +1,14 @@
-//! A parser that notices duplicate keys.
+//! A deserializer that records the paths of duplicate keys.
 //!
-//! In: bytes of JSON, or another text behind serde. Out: a value (the last of several equal keys wins) and the paths of the repeated keys.
-//! Never: a refusal because of a repeated key; nesting beyond the recursion limit of the parser behind it.
+//! The last value of a duplicate key wins. Nesting is limited by the underlying parser.
 
 use std::fmt::Write;
 
 use piecework_json::{Map, Number, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
-use super::MAXIMUM_REPORTED_FIELDS;
-use crate::status::shortened;
+use super::MAX_REPORTED_FIELDS;
+use crate::status::abbreviate;
 
 pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
@@ -32,23 +31,24 @@ enum Step {
 struct Context {
     path: Vec<Step>,
     duplicates: Vec<String>,
-    /// Also those of one key: each costs as much as its path is long.
+    /// Number of duplicates seen. Repeats of one key count too, because each costs time
+    /// proportional to its path length.
     repeats: usize,
 }
 
 impl Context {
     fn report(&mut self, key: &str) {
         self.repeats += 1;
-        if self.repeats > MAXIMUM_REPORTED_FIELDS {
+        if self.repeats > MAX_REPORTED_FIELDS {
             return;
         }
         let mut text = String::new();
         for step in &self.path {
             match step {
-                Step::Key(key) if text.is_empty() => text.push_str(&shortened(key)),
+                Step::Key(key) if text.is_empty() => text.push_str(&abbreviate(key)),
                 Step::Key(key) => {
                     text.push('.');
-                    text.push_str(&shortened(key));
+                    text.push_str(&abbreviate(key));
                 }
                 Step::Index(index) => {
                     let _ = write!(text, "[{index}]");

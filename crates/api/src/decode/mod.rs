@@ -1,6 +1,7 @@
-//! From request bytes to an object of known shape (spec/api.md 6.7): JSON with duplicate keys noticed, types checked against the schema
-//! with the field's path, unknown fields dropped and reported. In: bytes or a parsed value. Out: a value that holds only declared fields,
-//! its maps in the order of their names. Never: a panic on any input, a default filled in, a rule about values (that is `validation`).
+//! Decodes request bodies and checks them against the schema (spec/api.md 6.7).
+//!
+//! A decoded object contains only declared fields, with maps sorted by key. Duplicate and unknown
+//! fields are reported. Defaulting and validation are separate steps.
 
 mod check;
 mod duplicates;
@@ -13,9 +14,9 @@ mod tests;
 
 use piecework_json::Value;
 
-pub use numbers::whole_numbers;
+pub use numbers::normalize_integers;
 pub(crate) use scalars::json_kind;
-pub use scalars::not_base64;
+pub use scalars::format_base64_error;
 
 use crate::{
     kinds::Kind,
@@ -23,68 +24,88 @@ use crate::{
     status::Status,
 };
 
-/// The most unknown and duplicate fields that one error or one response reports; the rest is only dropped.
-pub const MAXIMUM_REPORTED_FIELDS: usize = 100;
-/// Nesting of JSON bodies beyond which they are refused (the bound of the JSON parser).
-pub const MAXIMUM_DEPTH: usize = 128;
+/// Maximum number of unknown and duplicate fields reported per response.
+pub const MAX_REPORTED_FIELDS: usize = 100;
+/// Maximum nesting depth of a JSON body, which is the parser's recursion limit.
+pub const MAX_DEPTH: usize = 128;
 
-/// What happens with unknown and duplicate fields (query parameter `fieldValidation`).
+/// Handling of unknown and duplicate fields, set by the `fieldValidation` query parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// They are dropped.
+    /// Drop them silently.
     Ignore,
-    /// They are dropped and each gives a warning.
+    /// Drop them and return a warning for each.
     Warn,
-    /// They are an error.
+    /// Reject the request.
     Strict,
 }
 
-/// A decoded object; `warnings` are texts for `Warning: 299` headers (Warn mode only), `unknown` the paths of fields that were dropped.
+/// A decoded object.
 #[derive(Debug, Clone)]
 pub struct Decoded {
     pub object: Value,
+    /// Messages for `Warning: 299` headers. Only set in `Warn` mode.
     pub warnings: Vec<String>,
+    /// Paths of the unknown fields that were dropped.
     pub unknown: Vec<String>,
 }
 
-/// JSON text to a value plus the paths of duplicate keys (`duplicate field "spec.x"` is reported by `object`). 400 when it is not JSON.
-/// Depth is bounded.
+/// Parses JSON and returns the value and the paths of duplicate keys.
+///
+/// # Errors
+///
+/// Returns a 400 status if the input is malformed or nested too deeply.
 pub fn parse_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
     if let Some(value) = piecework_json::from_slice_strict(bytes) {
         return Ok((value, Vec::new()));
     }
-    let parsed = duplicates::parse(bytes).or_else(|error| match invalid_unicode::replaced(bytes) {
+    let parsed = duplicates::parse(bytes).or_else(|error| match invalid_unicode::replace_invalid(bytes) {
         Some(replaced) => duplicates::parse(&replaced),
         None => Err(error),
     });
     parsed.map_err(|error| Status::bad_request(format!("the body of the request is not valid JSON: {error}")))
 }
 
-/// The same from another form of text, which has to hand over keys that occur twice.
-pub fn parse_other<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<(Value, Vec<String>), D::Error> {
+/// Like [`parse_json`], for any deserializer that passes duplicate keys through.
+///
+/// # Errors
+///
+/// Returns the deserializer's error.
+pub fn parse_with<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<(Value, Vec<String>), D::Error> {
     duplicates::read(deserializer)
 }
 
-/// Checks a parsed value against the kind's schema: apiVersion and kind (filled in when absent; mismatch 400), types (400 with path),
-/// unknown and duplicate fields by mode. Nulls and unknown fields are dropped; RFC 3339 times are normalised to UTC whole seconds with `Z`
-/// (MicroTime: six digits).
+/// Checks a parsed value against the kind's schema.
+///
+/// Fills in a missing `apiVersion` and `kind`, drops nulls and unknown fields, and normalizes times
+/// to UTC in whole seconds (microseconds for `MicroTime`).
+///
+/// # Errors
+///
+/// Returns a 400 status for a mismatched `apiVersion`, `kind` or field type, and in strict mode for
+/// unknown or duplicate fields.
 pub fn object(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation) -> Result<Decoded, Status> {
-    of_kind(kind, value, duplicates, mode, Empty::Dropped)
+    decode_kind(kind, value, duplicates, mode, EmptyValues::Drop)
 }
 
-/// The same for a configuration that is applied: optional lists and maps stay in it when they are empty, because who applies one owns it.
+/// Decodes an apply configuration. Empty lists and maps are kept because the applier takes
+/// ownership of them.
+///
+/// # Errors
+///
+/// Fails in the same cases as [`object`].
 pub fn configuration(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation) -> Result<Decoded, Status> {
-    of_kind(kind, value, duplicates, mode, Empty::Kept)
+    decode_kind(kind, value, duplicates, mode, EmptyValues::Keep)
 }
 
-/// What becomes of optional lists and maps without elements.
+/// Handling of empty optional lists and maps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Empty {
-    Dropped,
-    Kept,
+enum EmptyValues {
+    Drop,
+    Keep,
 }
 
-fn of_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation, empty: Empty) -> Result<Decoded, Status> {
+fn decode_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValidation, empty: EmptyValues) -> Result<Decoded, Status> {
     let Some(definition) = schema::definition(kind.definition) else {
         return Err(Status::failure(500, "InternalError", format!("Internal error occurred: no schema for {}", kind.definition)));
     };
@@ -100,8 +121,8 @@ fn of_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValida
         )));
     };
     let expected = kind.api_version();
-    let given_kind = fill(map, "kind", kind.kind)?;
-    let given_version = fill(map, "apiVersion", &expected)?;
+    let given_kind = get_or_set_type_field(map, "kind", kind.kind)?;
+    let given_version = get_or_set_type_field(map, "apiVersion", &expected)?;
     if given_version != expected {
         return Err(Status::bad_request(format!(
             "the API version in the data ({given_version}) does not match the expected API version ({expected})"
@@ -113,39 +134,44 @@ fn of_kind(kind: &Kind, value: Value, duplicates: Vec<String>, mode: FieldValida
             kind.version, kind.kind, kind.kind
         )));
     }
-    shaped(definition, (kind.kind, kind.version), value, duplicates, mode, empty)
+    check_schema(definition, (kind.kind, kind.version), value, duplicates, mode, empty)
 }
 
-/// The same for types that are not registered kinds, by schema definition (DeleteOptions, Binding, Eviction, ...).
+/// Decodes a type that is not a registered kind, such as `DeleteOptions` or `Eviction`.
+///
+/// # Errors
+///
+/// Returns a 400 status if the value does not match the schema, or 500 if the definition is
+/// unknown.
 pub fn by_definition(definition: &str, value: Value, mode: FieldValidation) -> Result<Value, Status> {
     let Some(definition) = schema::definition(definition) else {
         return Err(Status::failure(500, "InternalError", format!("Internal error occurred: no schema for {definition}")));
     };
     let version = definition.name.rsplit('.').nth(1).unwrap_or("v1");
-    shaped(definition, (definition.short_name(), version), value, Vec::new(), mode, Empty::Dropped).map(|decoded| decoded.object)
+    check_schema(definition, (definition.short_name(), version), value, Vec::new(), mode, EmptyValues::Drop).map(|decoded| decoded.object)
 }
 
-fn shaped(
+fn check_schema(
     definition: &'static Definition,
     (kind, version): (&str, &str),
     value: Value,
     duplicates: Vec<String>,
     mode: FieldValidation,
-    empty: Empty,
+    empty: EmptyValues,
 ) -> Result<Decoded, Status> {
     let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
-    let mut checker = check::Checker::new(definition, empty == Empty::Kept);
-    let object = checker.object(value).map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
+    let mut checker = check::Checker::new(definition, empty == EmptyValues::Keep);
+    let object = checker.check_object(value).map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
     let unknown = checker.into_unknown();
     if mode == FieldValidation::Ignore {
         return Ok(Decoded { object, warnings: Vec::new(), unknown });
     }
-    // A duplicate below an unknown field is no news: the whole field is gone.
+    // Skip duplicates inside unknown fields, which are dropped entirely.
     let known_duplicates = duplicates.iter().filter(|path| !unknown.iter().any(|field| is_at_or_below(path, field)));
     let reports: Vec<String> = known_duplicates
         .map(|path| format!("duplicate field \"{path}\""))
         .chain(unknown.iter().map(|path| format!("unknown field \"{path}\"")))
-        .take(MAXIMUM_REPORTED_FIELDS)
+        .take(MAX_REPORTED_FIELDS)
         .collect();
     if mode == FieldValidation::Strict && !reports.is_empty() {
         return Err(Status::bad_request(format!("{}: strict decoding error: {}", prefix(), reports.join(", "))));
@@ -157,8 +183,9 @@ fn is_at_or_below(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Reads apiVersion or kind, setting it when it is absent, null or empty. 400 when it is no text.
-fn fill(map: &mut piecework_json::Map, key: &str, expected: &str) -> Result<String, Status> {
+/// Reads `apiVersion` or `kind`, setting it if absent, null or empty. Returns a 400 status if it is
+/// not a string.
+fn get_or_set_type_field(map: &mut piecework_json::Map, key: &str, expected: &str) -> Result<String, Status> {
     match map.get(key) {
         Some(Value::String(text)) if !text.is_empty() => return Ok(text.to_string()),
         None | Some(Value::Null | Value::String(_)) => {}

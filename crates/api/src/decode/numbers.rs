@@ -1,24 +1,23 @@
-//! Numbers that were written with a fraction of nothing (`1e3`, `4.0`).
+//! Converts integral floats such as `1e3` and `4.0` to integers.
 //!
-//! In: a value from YAML or from a strategic merge patch, which upstream's converters take to integers on their way. Out: the same with
-//! integers. Never: a change to a number that is none; JSON bodies (there `4.0` is no integer for upstream either).
+//! Upstream does this for YAML and strategic merge patches, but not for JSON bodies.
 
 use piecework_json::{Number, Value};
 
-/// Beyond this a double has no exact neighbour any more: 2^63.
+/// 2^63, the exclusive bound on magnitudes that fit in an `i64`.
 const LIMIT: f64 = 9_223_372_036_854_775_808.0;
 
-/// Makes integers of all numbers without a fraction.
-pub fn whole_numbers(value: &mut Value) {
+/// Recursively converts floats without a fractional part to integers.
+pub fn normalize_integers(value: &mut Value) {
     match value {
         Value::Number(number) if number.is_f64() => {
-            let whole = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < LIMIT);
-            if let Some(float) = whole {
+            let integral = number.as_f64().filter(|float| float.fract() == 0.0 && float.abs() < LIMIT);
+            if let Some(float) = integral {
                 *number = Number::from(float as i64);
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(whole_numbers),
-        Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
+        Value::Array(items) => items.iter_mut().for_each(normalize_integers),
+        Value::Object(fields) => fields.values_mut().for_each(normalize_integers),
         _ => {}
     }
 }
@@ -30,9 +29,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_whole_changes() {
+    fn converts_only_integral_floats() {
         let mut value = json!({"a": [4.0, 1e3, -2.0, 0.5, 1e300, 7], "b": {"c": "4.0"}});
-        whole_numbers(&mut value);
+        normalize_integers(&mut value);
         assert_eq!(value, json!({"a": [4, 1000, -2, 0.5, 1e300, 7], "b": {"c": "4.0"}}));
     }
 }

@@ -1,5 +1,5 @@
-//! Scalars of the API as JSON values: numbers in range, times, quantities, base64. In: a type and a value. Out: the normalised value, None
-//! for the zero time, or why it does not fit. Never: a null (the caller drops those).
+//! Checks and normalizes non-null scalars: numbers, times, quantities and base64. The zero time
+//! normalizes to `None`.
 
 use base64::engine::general_purpose::STANDARD;
 use base64::{DecodeError, Engine};
@@ -8,21 +8,23 @@ use piecework_json::{Text, Value};
 
 use crate::schema::Type;
 
-pub(super) enum Fault {
-    /// A value of another JSON type; the text says which.
+pub(super) enum ScalarError {
+    /// The value has the wrong JSON type, which the string names.
     Mismatch(String),
-    /// The right JSON type, but not the right text.
+    /// The value has the right JSON type but invalid content.
     Malformed(String),
 }
 
-/// The first instant of year 1 in seconds: how Go programs write "no time".
+/// Go's zero time (the start of year 1) in Unix seconds.
 const ZERO_TIME_SECONDS: i64 = -62_135_596_800;
-/// The first instant of year 0. An offset can lead before it, where a year has no four digits and no client could read it.
+/// The start of year 0. An offset can produce an earlier time, which has no four-digit year and
+/// which clients could not parse.
 const EARLIEST_SECONDS: i64 = -62_167_219_200;
-/// Depth of free-form JSON (managed fields). Parsers end at 128, and must read it within its object, within a list or an event.
-pub const MAXIMUM_FREE_DEPTH: usize = 48;
+/// Maximum depth of free-form JSON such as managed fields. Parsers stop at 128 levels, including
+/// the enclosing object and list or watch event.
+pub const MAX_FREE_FORM_DEPTH: usize = 48;
 
-/// The name of a value's JSON type as error messages spell it.
+/// Returns the name of a value's JSON type for error messages.
 pub(crate) fn json_kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
@@ -34,25 +36,25 @@ pub(crate) fn json_kind(value: &Value) -> &'static str {
     }
 }
 
-/// Whether `check` would surely give it back as it is.
-pub(super) fn is_normal(expected: &Type, value: &Value) -> bool {
+/// Returns true if `check` would leave the value unchanged.
+pub(super) fn is_normalized(expected: &Type, value: &Value) -> bool {
     match (expected, value) {
         (Type::String, Value::String(_)) | (Type::Bool, Value::Bool(_)) => true,
         _ => matches!(check(expected, value.clone()), Ok(Some(checked)) if checked == *value),
     }
 }
 
-pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Fault> {
+pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, ScalarError> {
     match (expected, value) {
-        (Type::Any, value) if is_deeper(&value, MAXIMUM_FREE_DEPTH) => {
-            Err(Fault::Malformed(format!("nested more than {MAXIMUM_FREE_DEPTH} deep")))
+        (Type::Any, value) if exceeds_depth(&value, MAX_FREE_FORM_DEPTH) => {
+            Err(ScalarError::Malformed(format!("nested more than {MAX_FREE_FORM_DEPTH} deep")))
         }
         (Type::String, value @ Value::String(_)) | (Type::Bool, value @ Value::Bool(_)) | (Type::Any, value) => Ok(Some(value)),
         (Type::Int32 | Type::IntOrString, value @ Value::Number(_)) => {
             if value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()) {
                 Ok(Some(value))
             } else {
-                Err(Fault::Mismatch(format!("number {value}")))
+                Err(ScalarError::Mismatch(format!("number {value}")))
             }
         }
         (Type::IntOrString, value @ Value::String(_)) => Ok(Some(value)),
@@ -60,62 +62,63 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Faul
             if value.as_i64().is_some() {
                 Ok(Some(value))
             } else {
-                Err(Fault::Mismatch(format!("number {value}")))
+                Err(ScalarError::Mismatch(format!("number {value}")))
             }
         }
         (Type::Double, value @ Value::Number(_)) => Ok(Some(value)),
-        (Type::Quantity, Value::String(text)) => quantity(text),
-        (Type::Quantity, Value::Number(number)) => quantity(number.to_string().into()),
-        (Type::Bytes, Value::String(text)) => bytes(text),
-        (Type::Time, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z"),
-        (Type::MicroTime, Value::String(text)) => time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z"),
-        (_, value) => Err(Fault::Mismatch(json_kind(&value).to_owned())),
+        (Type::Quantity, Value::String(text)) => check_quantity(text),
+        (Type::Quantity, Value::Number(number)) => check_quantity(number.to_string().into()),
+        (Type::Bytes, Value::String(text)) => check_bytes(text),
+        (Type::Time, Value::String(text)) => check_time(text, "%Y-%m-%dT%H:%M:%SZ", b"0000-00-00T00:00:00Z"),
+        (Type::MicroTime, Value::String(text)) => check_time(text, "%Y-%m-%dT%H:%M:%S.%6fZ", b"0000-00-00T00:00:00.000000Z"),
+        (_, value) => Err(ScalarError::Mismatch(json_kind(&value).to_owned())),
     }
 }
 
-fn is_deeper(value: &Value, most: usize) -> bool {
+fn exceeds_depth(value: &Value, max_depth: usize) -> bool {
     match value {
-        Value::Array(list) => most == 0 || list.iter().any(|item| is_deeper(item, most - 1)),
-        Value::Object(map) => most == 0 || map.iter().any(|(_, item)| is_deeper(item, most - 1)),
+        Value::Array(list) => max_depth == 0 || list.iter().any(|item| exceeds_depth(item, max_depth - 1)),
+        Value::Object(map) => max_depth == 0 || map.iter().any(|(_, item)| exceeds_depth(item, max_depth - 1)),
         _ => false,
     }
 }
 
-/// Stored in canonical form, as upstream does (`0.5` becomes `500m`).
-fn quantity(text: Text) -> Result<Option<Value>, Fault> {
-    if crate::quantity::plainly_canonical(&text) {
+/// Canonicalizes a quantity as upstream does, so `0.5` becomes `500m`.
+fn check_quantity(text: Text) -> Result<Option<Value>, ScalarError> {
+    if crate::quantity::is_trivially_canonical(&text) {
         return Ok(Some(Value::String(text)));
     }
     match crate::quantity::canonical(text.trim()) {
         Ok(canonical) => Ok(Some(Value::from(canonical))),
-        Err(why) => Err(Fault::Malformed(format!("unable to parse quantity \"{text}\": {why}"))),
+        Err(error) => Err(ScalarError::Malformed(format!("unable to parse quantity \"{text}\": {error}"))),
     }
 }
 
-/// Base64 with padding; line breaks inside are allowed and removed.
-fn bytes(text: Text) -> Result<Option<Value>, Fault> {
+/// Checks padded base64 and removes line breaks.
+fn check_bytes(text: Text) -> Result<Option<Value>, ScalarError> {
     let compact = if text.contains(['\n', '\r']) { text.replace(['\n', '\r'], "").into() } else { text };
     match STANDARD.decode(&compact) {
         Ok(_) => Ok(Some(Value::String(compact))),
-        Err(error) => Err(Fault::Malformed(not_base64(&compact, &error))),
+        Err(error) => Err(ScalarError::Malformed(format_base64_error(&compact, &error))),
     }
 }
 
-/// In the words of Go's decoder, which tells where: at the byte, or at the group of four that is not whole.
-pub fn not_base64(text: &str, error: &DecodeError) -> String {
-    let at = match error {
-        DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => *at,
+/// Formats a base64 error like Go, with the offset of the invalid byte or the incomplete group.
+pub fn format_base64_error(text: &str, error: &DecodeError) -> String {
+    let offset = match error {
+        DecodeError::InvalidByte(offset, _) | DecodeError::InvalidLastSymbol(offset, _) => *offset,
         _ => text.len() / 4 * 4,
     };
-    format!("illegal base64 data at input byte {at}")
+    format!("illegal base64 data at input byte {offset}")
 }
 
-/// RFC 3339 in any offset to UTC in the given format; the zero time is no time. `canonical` is what texts in that format look like.
-fn time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fault> {
-    if shaped(text.as_bytes(), canonical) && is_plain_moment(text.as_bytes()) {
+/// Converts an RFC 3339 time to UTC in `format`, or to `None` for the zero time. `canonical` is the
+/// digit pattern of that format.
+fn check_time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, ScalarError> {
+    if matches_pattern(text.as_bytes(), canonical) && is_trivially_valid_time(text.as_bytes()) {
         return Ok(Some(Value::String(text)));
     }
-    let malformed = || Fault::Malformed(format!("parsing time \"{text}\" as RFC 3339 failed"));
+    let malformed = || ScalarError::Malformed(format!("parsing time \"{text}\" as RFC 3339 failed"));
     if !looks_like_rfc_3339(text.as_bytes()) {
         return Err(malformed());
     }
@@ -130,10 +133,10 @@ fn time(text: Text, format: &str, canonical: &[u8]) -> Result<Option<Value>, Fau
     Ok(Some(Value::from(timestamp.strftime(format).to_string())))
 }
 
-/// Whether a time of the canonical shape surely exists, so that to parse it and to write it again would change nothing. Calendars are the
-/// parser's business: leap days are left to it, and so are far years and leap seconds.
-fn is_plain_moment(text: &[u8]) -> bool {
-    let [month, day, hour, minute, second] = [5, 8, 11, 14, 17].map(|at| (text[at] - b'0') * 10 + (text[at + 1] - b'0'));
+/// Returns true if a canonically formatted time is valid without full parsing. Leap days, leap
+/// seconds and distant years are left to the parser.
+fn is_trivially_valid_time(text: &[u8]) -> bool {
+    let [month, day, hour, minute, second] = [5, 8, 11, 14, 17].map(|offset| (text[offset] - b'0') * 10 + (text[offset + 1] - b'0'));
     let days = match month {
         2 => 28,
         4 | 6 | 9 | 11 => 30,
@@ -143,15 +146,16 @@ fn is_plain_moment(text: &[u8]) -> bool {
     matches!(text[0], b'1' | b'2') && (1..=days).contains(&day) && hour < 24 && minute < 60 && second < 60
 }
 
-/// Whether a text has the pattern's length and characters, where 0 stands for any digit.
-fn shaped(text: &[u8], pattern: &[u8]) -> bool {
+/// Returns true if `text` matches `pattern`, in which `0` stands for any digit.
+fn matches_pattern(text: &[u8], pattern: &[u8]) -> bool {
     text.len() == pattern.len() && text.iter().zip(pattern).all(|(byte, p)| if *p == b'0' { byte.is_ascii_digit() } else { byte == p })
 }
 
-/// The parser of the time library takes more forms (spaces, zone names, short offsets); the API takes only this one.
+/// Checks strict RFC 3339 syntax. `jiff` also accepts spaces, zone names and short offsets, which
+/// the API does not.
 fn looks_like_rfc_3339(text: &[u8]) -> bool {
     let Some((date_time, rest)) = text.split_at_checked(19) else { return false };
-    if !shaped(date_time, b"0000-00-00T00:00:00") {
+    if !matches_pattern(date_time, b"0000-00-00T00:00:00") {
         return false;
     }
     let zone = match rest.strip_prefix(b".") {
@@ -164,5 +168,5 @@ fn looks_like_rfc_3339(text: &[u8]) -> bool {
         }
         None => rest,
     };
-    zone == b"Z" || shaped(zone, b"+00:00") || shaped(zone, b"-00:00")
+    zone == b"Z" || matches_pattern(zone, b"+00:00") || matches_pattern(zone, b"-00:00")
 }

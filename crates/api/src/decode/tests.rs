@@ -1,4 +1,4 @@
-//! Cases of decoding as rows, and properties over arbitrary input.
+//! Table and property tests for decoding.
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Value, json};
@@ -45,7 +45,7 @@ fn unknown_and_duplicate_fields_by_mode() {
         assert_eq!(ignored.object, warned.object);
         assert!(!ignored.object.to_string().contains("foo") && !ignored.object.to_string().contains("bogus"));
     }
-    // The last of equal keys wins.
+    // The last duplicate wins.
     assert_eq!(
         decode(r#"{"spec":{"suspend":true,"suspend":false}}"#, FieldValidation::Ignore).unwrap().object["spec"]["suspend"],
         json!(false)
@@ -53,7 +53,7 @@ fn unknown_and_duplicate_fields_by_mode() {
 }
 
 #[test]
-fn wrong_types_name_their_path() {
+fn type_errors_include_path() {
     let rows = [
         (r#"{"spec":{"parallelism":"3"}}"#, "json: cannot unmarshal string into Go struct field JobSpec.spec.parallelism of type int32"),
         (
@@ -125,9 +125,9 @@ fn values_are_normalised() {
     assert_eq!(order, ["apiVersion", "kind", "metadata", "spec", "status"]);
 }
 
-/// Typed clients leave such fields out when they write an object back; if objects kept them, that would be a change.
+/// Typed clients omit these fields, so keeping them would turn a round trip into a change.
 #[test]
-fn zeros_that_are_no_wish_are_dropped() {
+fn drops_omitempty_zero_values() {
     let body = r#"{"metadata":{"name":"pi","generateName":""},"spec":{"backoffLimit":0,"suspend":false,"completionMode":"","template":{"spec":{
         "hostNetwork":false,"runtimeClassName":"","volumes":[{"name":"v","hostPath":{"path":"/x","type":""}}],
         "containers":[{"name":"a","tty":false,"env":[{"name":"A","value":""}],"ports":[{"containerPort":1,"hostPort":0}]}]}}},
@@ -143,7 +143,7 @@ fn zeros_that_are_no_wish_are_dropped() {
 }
 
 #[test]
-fn times_in_every_form() {
+fn normalizes_times_and_base64() {
     // (definition field path, input, output)
     let rows = [
         ("acquireTime", "2024-05-01T12:00:00Z", Some("2024-05-01T12:00:00.000000Z")),
@@ -186,8 +186,8 @@ fn kind_and_version_must_match() {
 #[test]
 fn depth_is_bounded() {
     let nested = |depth: usize| format!("{}1{}", "[".repeat(depth), "]".repeat(depth));
-    assert!(parse_json(nested(MAXIMUM_DEPTH - 1).as_bytes()).is_ok());
-    assert_eq!(parse_json(nested(MAXIMUM_DEPTH + 1).as_bytes()).unwrap_err().code, 400);
+    assert!(parse_json(nested(MAX_DEPTH - 1).as_bytes()).is_ok());
+    assert_eq!(parse_json(nested(MAX_DEPTH + 1).as_bytes()).unwrap_err().code, 400);
     assert_eq!(parse_json(nested(2_000_000).as_bytes()).unwrap_err().code, 400);
 }
 
@@ -195,10 +195,10 @@ fn depth_is_bounded() {
 fn reports_are_bounded() {
     let fields: Vec<String> = (0..5000).map(|i| format!("\"u{i}\":1,\"u{i}\":2")).collect();
     let decoded = decode(&format!("{{{}}}", fields.join(",")), FieldValidation::Warn).unwrap();
-    assert_eq!(decoded.warnings.len(), MAXIMUM_REPORTED_FIELDS);
+    assert_eq!(decoded.warnings.len(), MAX_REPORTED_FIELDS);
 }
 
-/// Any JSON value, often with names that the schema knows.
+/// Generates arbitrary JSON, biased toward field names in the schema.
 fn any_json() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -242,17 +242,17 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn arbitrary_json_never_panics_and_what_passes_passes_again(value in any_json()) {
+    fn decoding_is_idempotent_and_never_panics(value in any_json()) {
         if let Ok(first) = by_definition(JOB, value.clone(), FieldValidation::Ignore) {
-            let second = by_definition(JOB, first.clone(), FieldValidation::Strict).expect("decoded objects hold nothing unknown");
+            let second = by_definition(JOB, first.clone(), FieldValidation::Strict).expect("decoded objects have no unknown fields");
             prop_assert_eq!(first, second);
         }
         let _ = object(job(), value, Vec::new(), FieldValidation::Warn);
     }
 
-    /// Most times are canonical and pass without the parser.
+    /// Canonical times take a fast path that skips the parser.
     #[test]
-    fn times_are_what_the_parser_makes_of_them(
+    fn time_fast_path_matches_parser(
         text in "[1-3][0-9]{3}-[01][0-9]-[0-3][0-9]T[0-2][0-9]:[0-6][0-9]:[0-6][0-9](\\.[0-9]{6})?Z"
     ) {
         for (expected, format) in [(Type::Time, "%Y-%m-%dT%H:%M:%SZ"), (Type::MicroTime, "%Y-%m-%dT%H:%M:%S.%6fZ")] {

@@ -1,27 +1,29 @@
-//! Defaults (spec/jobs.md 2.2, 2.7; spec/api.md 6.12). Idempotent; runs on create, update and when a stored object is read.
+//! API defaulting (spec/jobs.md 2.2, 2.7; spec/api.md 6.12).
 //!
-//! In: a decoded object. Out: the same object with every value filled in that the API fills in. Never: a value that depends on time,
-//! on another object or on the request (that is `strategy`), and never a change of something the user set (only its spelling: quantities;
-//! a Pod's negative grace period, which counts as 1 second; and what a Service says of a session affinity that it does not have).
-//! Some fields get a zero: clients in Go always write them, and those in Python cannot read an object without them.
+//! Defaulting is idempotent and runs on create, on update and when a stored object is read. It
+//! depends only on the object; values derived from the time or the request are set in `strategy`.
+//!
+//! User-set values are preserved, except that quantities are canonicalized, a Pod's negative grace
+//! period becomes 1 second and a Service's unused session affinity config is dropped. Some fields
+//! default to zero because Go clients always write them and Python clients require them.
 
 mod pod;
 
-pub use pod::account_alias;
-use pod::{pod_spec, requests};
+pub use pod::sync_service_account_alias;
+use pod::{apply_to_pod_spec, default_requests};
 
 use crate::{kind::Kind, quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::{Map, Text, Value, json};
 
-/// Retries of a Job when nothing is said (seed; spec/jobs.md 2.1).
+/// Default number of Job retries (spec/jobs.md 2.1).
 pub const BACKOFF_LIMIT: i64 = 6;
-/// Seconds between SIGTERM and SIGKILL when nothing is said (spec/api.md 6.12).
+/// Default time between SIGTERM and SIGKILL (spec/api.md 6.12).
 pub const TERMINATION_GRACE_PERIOD_SECONDS: i64 = 30;
 
-/// Finished Jobs that a CronJob keeps when nothing is said (spec/jobs.md 7.1).
+/// Default number of successful Jobs that a CronJob keeps (spec/jobs.md 7.1).
 pub const SUCCESSFUL_JOBS_HISTORY_LIMIT: i64 = 3;
-/// The same for failed ones.
+/// Default number of failed Jobs that a CronJob keeps.
 pub const FAILED_JOBS_HISTORY_LIMIT: i64 = 1;
 
 /// Fills in the defaults of the kind.
@@ -29,17 +31,19 @@ pub fn apply(kind: &Kind, object: &mut Value) {
     (kind.strategy.apply_defaults)(object);
 }
 
-/// The same for the next version of `old`, which has its defaults. Most writes of Pods and Jobs touch nothing that has any.
-pub fn apply_again(kind: &Kind, new: &mut Value, old: &Value) {
-    let same =
+/// Fills in defaults on an update of the already defaulted `old`. This is skipped for most Pod and
+/// Job writes, which change no defaulted field.
+pub fn apply_on_update(kind: &Kind, new: &mut Value, old: &Value) {
+    let unchanged =
         kind.strategy.defaults_only_spec_and_labels && new["spec"] == old["spec"] && new["metadata"]["labels"] == old["metadata"]["labels"];
-    if !same {
+    if !unchanged {
         apply(kind, new);
     }
 }
 
-/// Sets a field that is absent or null. Anything but a map is left alone (the schema refuses it elsewhere). The default becomes a value
-/// only when it is needed: every write comes here several times, and mostly finds everything set.
+/// Sets a field that is absent or null. Non-objects are ignored, since decoding rejects them.
+///
+/// The default is converted lazily because this runs on every write and the field is usually set.
 fn set(object: &mut Value, field: &str, default: impl Into<Value>) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(Value::is_null)
@@ -48,8 +52,8 @@ fn set(object: &mut Value, field: &str, default: impl Into<Value>) {
     }
 }
 
-/// The same for texts, where "" counts as absent.
-fn set_text(object: &mut Value, field: &str, default: &str) {
+/// Sets a string field that is absent, null or empty.
+fn set_string(object: &mut Value, field: &str, default: &str) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(|value| value.is_null() || value == "")
     {
@@ -57,64 +61,64 @@ fn set_text(object: &mut Value, field: &str, default: &str) {
     }
 }
 
-/// Adds the amounts of one map of the object that another one lacks.
-fn set_amounts(object: &mut Value, from: &str, to: &str) {
+/// Copies the amounts in `object[from]` that are missing from `object[to]`.
+fn copy_missing_amounts(object: &mut Value, from: &str, to: &str) {
     let Some(amounts) = object[from].as_object().filter(|amounts| !amounts.is_empty()) else { return };
-    let lacking: Vec<(Text, Value)> = amounts
+    let missing: Vec<(Text, Value)> = amounts
         .iter()
         .filter(|(name, _)| object[to][name.as_str()].is_null())
         .map(|(name, amount)| (name.clone(), amount.clone()))
         .collect();
     set(object, to, Map::new());
-    for (name, amount) in lacking {
+    for (name, amount) in missing {
         set(&mut object[to], &name, amount);
     }
 }
 
-/// Of claims and volumes that nobody has looked at.
+/// Defaults the phase of a claim or volume to `Pending`.
 fn set_phase(object: &mut Value) {
     if object["status"].is_null() {
         object["status"] = json!({});
     }
-    set_text(&mut object["status"], "phase", "Pending");
+    set_string(&mut object["status"], "phase", "Pending");
 }
 
 fn set_mode(object: &mut Value) {
     if let Some(spec) = object.get_mut("spec") {
-        set_text(spec, "volumeMode", "Filesystem");
+        set_string(spec, "volumeMode", "Filesystem");
     }
 }
 
-pub(crate) fn each<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
+pub(crate) fn items_mut<'a>(object: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Value> {
     object.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
 pub(crate) fn apply_to_pod(object: &mut Value) {
     if let Some(spec) = object.get_mut("spec") {
-        pod_spec(spec);
+        apply_to_pod_spec(spec);
         set(spec, "enableServiceLinks", true);
-        // Of a template it stays as it was written.
+        // Templates keep a negative value.
         if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
             spec["terminationGracePeriodSeconds"] = json!(1);
         }
-        requests(spec);
+        default_requests(spec);
     }
 }
 
 pub(crate) fn apply_to_pod_template(object: &mut Value) {
     if let Some(template) = object.get_mut("template") {
         set(template, "metadata", Map::new());
-        template.get_mut("spec").into_iter().for_each(pod_spec);
+        template.get_mut("spec").into_iter().for_each(apply_to_pod_spec);
     }
 }
 
 pub(crate) fn apply_to_service(object: &mut Value) {
     apply_to_service_spec(object);
-    conditions(object);
+    apply_to_conditions(object);
 }
 
 pub(crate) fn apply_to_priority_class(object: &mut Value) {
-    set_text(object, "preemptionPolicy", "PreemptLowerPriority");
+    set_string(object, "preemptionPolicy", "PreemptLowerPriority");
     set(object, "value", 0);
 }
 
@@ -124,14 +128,14 @@ pub(crate) fn apply_to_lease(object: &mut Value) {
 
 pub(crate) fn apply_to_disruption_budget(object: &mut Value) {
     set(object, "spec", Map::new());
-    conditions(object);
+    apply_to_conditions(object);
 }
 
 pub(crate) fn apply_to_claim(object: &mut Value) {
     set_phase(object);
     set_mode(object);
     for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
-        quantities(object.pointer_mut(amounts));
+        normalize_quantities(object.pointer_mut(amounts));
     }
 }
 
@@ -139,7 +143,7 @@ pub(crate) fn apply_to_volume(object: &mut Value) {
     set_phase(object);
     set_mode(object);
     if let Some(spec) = object.get_mut("spec") {
-        set_text(spec, "persistentVolumeReclaimPolicy", "Retain");
+        set_string(spec, "persistentVolumeReclaimPolicy", "Retain");
         if let Some(source) = spec.get_mut("hostPath") {
             set(source, "type", "");
         }
@@ -147,8 +151,8 @@ pub(crate) fn apply_to_volume(object: &mut Value) {
 }
 
 pub(crate) fn apply_to_storage_class(object: &mut Value) {
-    set_text(object, "reclaimPolicy", "Delete");
-    set_text(object, "volumeBindingMode", "Immediate");
+    set_string(object, "reclaimPolicy", "Delete");
+    set_string(object, "volumeBindingMode", "Immediate");
 }
 
 pub(crate) fn apply_to_job(object: &mut Value) {
@@ -165,69 +169,72 @@ pub(crate) fn apply_to_job(object: &mut Value) {
     set(spec, "manualSelector", false);
     let replacement = if unset(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
     set(spec, "podReplacementPolicy", replacement);
-    failure_policy(spec);
+    apply_to_failure_policy(spec);
     if let Some(template) = spec.get_mut("template").and_then(|t| t.get_mut("spec")) {
-        pod_spec(template);
+        apply_to_pod_spec(template);
     }
-    // An unlabelled Job is seen with its template's labels, generated ones included (spec/jobs.md 2.2, 4): so not before they are there.
+    // An unlabelled Job inherits its template's labels, including generated ones, so wait until
+    // those exist (spec/jobs.md 2.2, 4).
     let labels = &object["spec"]["template"]["metadata"]["labels"];
     if object["spec"]["manualSelector"] != true && labels["batch.kubernetes.io/controller-uid"].is_null() {
         return;
     }
-    let has_own = object["metadata"]["labels"].as_object().is_some_and(|own| !own.is_empty());
-    if !has_own && labels.as_object().is_some_and(|l| !l.is_empty()) && object["metadata"].is_object() {
+    let has_labels = object["metadata"]["labels"].as_object().is_some_and(|job_labels| !job_labels.is_empty());
+    if !has_labels && labels.as_object().is_some_and(|l| !l.is_empty()) && object["metadata"].is_object() {
         let labels = labels.clone();
         object["metadata"]["labels"] = labels;
     }
 }
 
-fn failure_policy(job_spec: &mut Value) {
+fn apply_to_failure_policy(job_spec: &mut Value) {
     if let Some(policy) = job_spec.get_mut("podFailurePolicy") {
-        // In protobuf an empty list is none, and the policy is immutable.
+        // Protobuf cannot distinguish an empty list from a missing one, and the policy is
+        // immutable.
         set(policy, "rules", json!([]));
-        for rule in each(policy, "rules") {
-            for pattern in each(rule, "onPodConditions") {
-                set_text(pattern, "status", "True");
+        for rule in items_mut(policy, "rules") {
+            for pattern in items_mut(rule, "onPodConditions") {
+                set_string(pattern, "status", "True");
             }
         }
     }
 }
 
-/// Of the Job in it only the parts below the Job's own fields, as upstream: what a Job gets is decided when it is created (spec/jobs.md
-/// 7.1).
+/// Defaults a CronJob. As upstream, top-level Job fields in the template stay unset until a Job is
+/// created (spec/jobs.md 7.1).
 pub(crate) fn apply_to_cron_job(object: &mut Value) {
-    // What is missing in one without a spec is said of its fields.
+    // With an empty spec, validation reports the individual missing fields.
     set(object, "spec", Map::new());
     let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) else { return };
-    set_text(spec, "concurrencyPolicy", "Allow");
+    set_string(spec, "concurrencyPolicy", "Allow");
     set(spec, "suspend", false);
     set(spec, "successfulJobsHistoryLimit", SUCCESSFUL_JOBS_HISTORY_LIMIT);
     set(spec, "failedJobsHistoryLimit", FAILED_JOBS_HISTORY_LIMIT);
     let Some(job_template) = spec.get_mut("jobTemplate") else { return };
-    // Typed clients always write the metadata of templates; without them their unchanged object would be a change.
+    // Typed clients always write template metadata, so omitting it would turn a round trip into a
+    // change.
     set(job_template, "metadata", Map::new());
     let Some(job) = job_template.get_mut("spec") else { return };
-    failure_policy(job);
+    apply_to_failure_policy(job);
     if let Some(template) = job.get_mut("template") {
         set(template, "metadata", Map::new());
-        template.get_mut("spec").into_iter().for_each(pod_spec);
+        template.get_mut("spec").into_iter().for_each(apply_to_pod_spec);
     }
 }
 
-/// Amounts of resources are rounded up to thousandths, and take their canonical spelling.
-fn quantities(map: Option<&mut Value>) {
+/// Canonicalizes a resource list and rounds its amounts up to milli precision.
+fn normalize_quantities(map: Option<&mut Value>) {
     for value in map.and_then(Value::as_object_mut).into_iter().flat_map(|m| m.values_mut()) {
-        spell(value);
-        if let Some(rounded) = value.as_str().and_then(quantity::in_thousandths) {
+        canonicalize_quantity(value);
+        if let Some(rounded) = value.as_str().and_then(quantity::round_to_milli) {
             *value = rounded.into();
         }
     }
 }
 
-/// Gives a quantity, which may be a text or a number, its canonical text. What is none stays (validation tells).
-fn spell(value: &mut Value) {
+/// Converts a quantity string or number to canonical form. Invalid values are left for validation.
+fn canonicalize_quantity(value: &mut Value) {
     let canonical = match &*value {
-        Value::String(text) if quantity::plainly_canonical(text) => return,
+        Value::String(text) if quantity::is_trivially_canonical(text) => return,
         Value::String(text) => quantity::canonical(text),
         Value::Number(number) => quantity::canonical(&number.to_string()),
         _ => return,
@@ -239,9 +246,9 @@ fn spell(value: &mut Value) {
 
 /// `stringData` is write-only: it is merged into `data` and never stored.
 pub(crate) fn apply_to_secret(object: &mut Value) {
-    set_text(object, "type", "Opaque");
-    let Some(texts) = object.as_object_mut().and_then(|map| map.remove("stringData")) else { return };
-    for (key, text) in texts.as_object().into_iter().flatten() {
+    set_string(object, "type", "Opaque");
+    let Some(string_data) = object.as_object_mut().and_then(|map| map.remove("stringData")) else { return };
+    for (key, text) in string_data.as_object().into_iter().flatten() {
         if let Some(text) = text.as_str() {
             set(object, "data", Map::new());
             if let Some(data) = object["data"].as_object_mut() {
@@ -254,10 +261,10 @@ pub(crate) fn apply_to_secret(object: &mut Value) {
 pub(crate) fn apply_to_node(object: &mut Value) {
     set(object, "spec", Map::new());
     set(object, "status", Map::new());
-    pod_ranges(object);
+    sync_pod_cidrs(object);
     let Some(status) = object.get_mut("status") else { return };
-    quantities(status.get_mut("capacity"));
-    quantities(status.get_mut("allocatable"));
+    normalize_quantities(status.get_mut("capacity"));
+    normalize_quantities(status.get_mut("allocatable"));
     if status["allocatable"].is_null()
         && let Some(capacity) = status.get("capacity").filter(|c| c.is_object()).cloned()
     {
@@ -265,38 +272,38 @@ pub(crate) fn apply_to_node(object: &mut Value) {
     }
 }
 
-/// The addresses of a node's Pods.
-fn pod_ranges(object: &mut Value) {
+/// Keeps a node's `podCIDR` and `podCIDRs` consistent.
+fn sync_pod_cidrs(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return };
-    // Both say the same (API reference, NodeSpec); where they do not, the older field counts.
+    // On a mismatch the older `podCIDR` wins (API reference, NodeSpec).
     let first = spec["podCIDRs"].as_array().and_then(|all| all.first()).cloned();
     if spec["podCIDR"].as_str().is_none_or(str::is_empty) {
         if let Some(first) = first {
-            set_text(spec, "podCIDR", first.as_str().unwrap_or_default());
+            set_string(spec, "podCIDR", first.as_str().unwrap_or_default());
         }
     } else if first.as_ref() != Some(&spec["podCIDR"]) {
         spec["podCIDRs"] = json!([spec["podCIDR"].clone()]);
     }
 }
 
-/// Groups of a binding's role and subjects; ServiceAccounts are in the core group.
+/// Defaults the API group of a binding's role and subjects. ServiceAccounts stay in the core group.
 pub(crate) fn apply_to_binding(object: &mut Value) {
     const GROUP: &str = "rbac.authorization.k8s.io";
     if let Some(reference) = object.get_mut("roleRef").filter(|reference| reference.is_object()) {
-        set_text(reference, "apiGroup", GROUP);
+        set_string(reference, "apiGroup", GROUP);
     }
-    for subject in each(object, "subjects").filter(|subject| matches!(subject["kind"].as_str(), Some("User" | "Group"))) {
-        set_text(subject, "apiGroup", GROUP);
+    for subject in items_mut(object, "subjects").filter(|subject| matches!(subject["kind"].as_str(), Some("User" | "Group"))) {
+        set_string(subject, "apiGroup", GROUP);
     }
 }
 
-/// Seconds for which a client stays with one Pod when `sessionAffinity: ClientIP` names no time.
+/// Default timeout for `sessionAffinity: ClientIP`.
 pub const CLIENT_AFFINITY_SECONDS: i64 = 10_800;
 
 fn apply_to_service_spec(object: &mut Value) {
     let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) else { return };
-    set_text(spec, "type", "ClusterIP");
-    set_text(spec, "sessionAffinity", "None");
+    set_string(spec, "type", "ClusterIP");
+    set_string(spec, "sessionAffinity", "None");
     if spec["sessionAffinity"] == "ClientIP" {
         set(spec, "sessionAffinityConfig", Map::new());
         let config = &mut spec["sessionAffinityConfig"];
@@ -305,11 +312,11 @@ fn apply_to_service_spec(object: &mut Value) {
     } else if spec["sessionAffinity"] == "None"
         && let Some(fields) = spec.as_object_mut()
     {
-        // Whoever patches the affinity away need not know of its settings.
+        // A patch that disables affinity need not also remove its config.
         fields.remove("sessionAffinityConfig");
     }
-    for port in each(spec, "ports").filter(|port| port.is_object()) {
-        set_text(port, "protocol", "TCP");
+    for port in items_mut(spec, "ports").filter(|port| port.is_object()) {
+        set_string(port, "protocol", "TCP");
         let unset = port["targetPort"].is_null() || port["targetPort"] == 0 || port["targetPort"] == "";
         if unset && !port["port"].is_null() {
             port["targetPort"] = port["port"].clone();
@@ -319,70 +326,71 @@ fn apply_to_service_spec(object: &mut Value) {
         spec.as_object_mut().into_iter().for_each(|fields| _ = fields.remove("internalTrafficPolicy"));
         return;
     }
-    set_text(spec, "internalTrafficPolicy", "Cluster");
+    set_string(spec, "internalTrafficPolicy", "Cluster");
     if spec["type"] == "LoadBalancer" {
         set(spec, "allocateLoadBalancerNodePorts", true);
     }
     if spec["type"] == "LoadBalancer" || spec["type"] == "NodePort" {
-        set_text(spec, "externalTrafficPolicy", "Cluster");
+        set_string(spec, "externalTrafficPolicy", "Cluster");
     }
-    // Both spellings of the address are always shown; who gives only the younger one is told so.
+    // `clusterIPs` is derived from `clusterIP`. Validation rejects setting only `clusterIPs`.
     if let Some(address) = spec["clusterIP"].as_str().filter(|address| !address.is_empty()).map(str::to_owned) {
         set(spec, "clusterIPs", json!([address]));
         set(spec, "ipFamilies", json!(["IPv4"]));
-        set_text(spec, "ipFamilyPolicy", "SingleStack");
+        set_string(spec, "ipFamilyPolicy", "SingleStack");
     }
 }
 
-fn conditions(object: &mut Value) {
-    // Upstream keeps null, which no client in Rust can read, and with it no list that the object is in.
-    for condition in object.get_mut("status").into_iter().flat_map(|status| each(status, "conditions")) {
+fn apply_to_conditions(object: &mut Value) {
+    // Upstream keeps null, which makes Rust clients fail to decode the object and any list
+    // containing it.
+    for condition in object.get_mut("status").into_iter().flat_map(|status| items_mut(status, "conditions")) {
         set(condition, "lastTransitionTime", "1970-01-01T00:00:00Z");
     }
 }
 
 pub(crate) fn apply_to_endpoints(object: &mut Value) {
-    for subset in each(object, "subsets") {
-        for port in each(subset, "ports") {
-            set_text(port, "protocol", "TCP");
+    for subset in items_mut(object, "subsets") {
+        for port in items_mut(subset, "ports") {
+            set_string(port, "protocol", "TCP");
         }
     }
 }
 
 pub(crate) fn apply_to_endpoint_slice(object: &mut Value) {
-    for port in each(object, "ports").filter(|port| port.is_object()) {
-        set_text(port, "protocol", "TCP");
+    for port in items_mut(object, "ports").filter(|port| port.is_object()) {
+        set_string(port, "protocol", "TCP");
         set(port, "name", "");
     }
 }
 
 pub(crate) fn apply_to_resource_quota(object: &mut Value) {
-    quantities(object.get_mut("spec").and_then(|spec| spec.get_mut("hard")));
+    normalize_quantities(object.get_mut("spec").and_then(|spec| spec.get_mut("hard")));
     for field in ["hard", "used"] {
-        quantities(object.get_mut("status").and_then(|status| status.get_mut(field)));
+        normalize_quantities(object.get_mut("status").and_then(|status| status.get_mut(field)));
     }
 }
 
-/// For containers a maximum is also the default limit, and the default limit (else the minimum) the default request.
+/// For containers, `default` falls back to `max`, and `defaultRequest` to `default` and then `min`.
 pub(crate) fn apply_to_limit_range(object: &mut Value) {
     let Some(spec) = object.get_mut("spec") else { return };
-    for item in each(spec, "limits").filter(|item| item.is_object()) {
+    for item in items_mut(spec, "limits").filter(|item| item.is_object()) {
         for field in ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"] {
-            quantities(item.get_mut(field));
+            normalize_quantities(item.get_mut(field));
         }
         if item["type"] != "Container" {
             continue;
         }
         for (from, to) in [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")] {
-            set_amounts(item, from, to);
+            copy_missing_amounts(item, from, to);
         }
     }
 }
 
-/// The immutable label by which selectors find a namespace by name.
+/// Defaults the phase and sets the immutable label that lets selectors match a namespace by name.
 pub(crate) fn apply_to_namespace(object: &mut Value) {
     set(object, "status", Map::new());
-    object.get_mut("status").into_iter().for_each(|status| set_text(status, "phase", "Active"));
+    object.get_mut("status").into_iter().for_each(|status| set_string(status, "phase", "Active"));
     let name = crate::meta::name(object).to_owned();
     if !name.is_empty() {
         set(&mut object["metadata"], "labels", Map::new());
@@ -392,7 +400,7 @@ pub(crate) fn apply_to_namespace(object: &mut Value) {
     }
 }
 
-/// Carries the namespace's own name (spec/api.md 10).
+/// Label that holds the namespace's name (spec/api.md 10).
 pub const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
 
 #[cfg(test)]

@@ -1,18 +1,18 @@
-//! Cases of defaulting, and its idempotence. In: nothing. Never: anything but assertions.
+//! Tests for defaulting and its idempotence.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::kinds::by_kind;
 use proptest::prelude::*;
 
-fn defaulted(api_version: &str, kind: &str, mut object: Value) -> Value {
+fn with_defaults(api_version: &str, kind: &str, mut object: Value) -> Value {
     apply(by_kind(api_version, kind).unwrap(), &mut object);
     object
 }
 
 #[test]
-fn the_seeds_job_as_a_real_server_shows_it() {
-    let job = defaulted(
+fn example_job_defaults_match_upstream() {
+    let job = with_defaults(
         "batch/v1",
         "Job",
         json!({"metadata": {"name": "pi"}, "spec": {"backoffLimit": 4, "template": {"spec": {"restartPolicy": "Never",
@@ -31,11 +31,11 @@ fn the_seeds_job_as_a_real_server_shows_it() {
 }
 
 #[test]
-fn zeros_that_clients_need_and_nothing_that_upstream_leaves_out() {
+fn sets_only_zero_values_that_clients_require() {
     let spec = json!({"securityContext": {"sysctls": [{"name": "a"}]}, "topologySpreadConstraints": [{"maxSkew": 1}], "containers": [{
         "resources": {"limits": {"cpu": "0.0001"}},
         "lifecycle": {"preStop": {"sleep": {}}, "postStart": {"httpGet": {"httpHeaders": [{"name": "a"}]}}}}]});
-    let pod = defaulted("v1", "Pod", json!({"spec": spec}));
+    let pod = with_defaults("v1", "Pod", json!({"spec": spec}));
     for (pointer, expected) in [
         ("/securityContext/sysctls/0/value", json!("")),
         ("/topologySpreadConstraints/0", json!({"maxSkew": 1})),
@@ -48,8 +48,8 @@ fn zeros_that_clients_need_and_nothing_that_upstream_leaves_out() {
 }
 
 #[test]
-fn job_numbers() {
-    for (given, pointer, expected) in [
+fn job_defaults() {
+    for (spec, pointer, expected) in [
         (json!({}), "/spec/completions", json!(1)),
         (json!({}), "/spec/parallelism", json!(1)),
         (json!({"parallelism": 3}), "/spec/completions", json!(null)),
@@ -68,11 +68,11 @@ fn job_numbers() {
         (json!({"template": {"metadata": {"labels": {"a": "b"}}}}), "/metadata/labels", Value::Null),
         (json!({"manualSelector": true, "template": {"metadata": {"labels": {"a": "b"}}}}), "/metadata/labels", json!({"a": "b"})),
     ] {
-        let job = defaulted("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": given}));
-        assert_eq!(job.pointer(pointer).unwrap_or(&Value::Null), &expected, "{given} {pointer}");
+        let job = with_defaults("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": spec}));
+        assert_eq!(job.pointer(pointer).unwrap_or(&Value::Null), &expected, "{spec} {pointer}");
     }
-    let own = json!({"metadata": {"labels": {"own": "1"}}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
-    assert_eq!(defaulted("batch/v1", "Job", own)["metadata"]["labels"], json!({"own": "1"}));
+    let labelled = json!({"metadata": {"labels": {"own": "1"}}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
+    assert_eq!(with_defaults("batch/v1", "Job", labelled)["metadata"]["labels"], json!({"own": "1"}));
 }
 
 #[test]
@@ -87,14 +87,14 @@ fn pull_policy_by_tag() {
         ("perl:5@sha256:00", "IfNotPresent"),
         ("perl:latest@sha256:00", "Always"),
     ] {
-        let pod = defaulted("v1", "Pod", json!({"spec": {"containers": [{"image": image}]}}));
+        let pod = with_defaults("v1", "Pod", json!({"spec": {"containers": [{"image": image}]}}));
         assert_eq!(pod["spec"]["containers"][0]["imagePullPolicy"], policy, "{image}");
     }
 }
 
 #[test]
 fn container_and_volume_details() {
-    let pod = defaulted(
+    let pod = with_defaults(
         "v1",
         "Pod",
         json!({"spec": {"serviceAccount": "me", "volumes": [{"name": "a"}, {"name": "b", "secret": {"secretName": "s"}}, {"name": "c", "hostPath": {"path": "/x"}}],
@@ -122,14 +122,14 @@ fn container_and_volume_details() {
 #[test]
 fn other_kinds() {
     assert_eq!(
-        defaulted("v1", "Secret", json!({"data": {"a": "eA=="}, "stringData": {"b": "y"}})),
+        with_defaults("v1", "Secret", json!({"data": {"a": "eA=="}, "stringData": {"b": "y"}})),
         json!({"data": {"a": "eA==", "b": "eQ=="}, "type": "Opaque"})
     );
     assert_eq!(
-        defaulted("v1", "Namespace", json!({"metadata": {"name": "n"}}))["metadata"]["labels"],
+        with_defaults("v1", "Namespace", json!({"metadata": {"name": "n"}}))["metadata"]["labels"],
         json!({"kubernetes.io/metadata.name": "n"})
     );
-    let node = defaulted("v1", "Node", json!({"status": {"capacity": {"cpu": "2000m"}}}));
+    let node = with_defaults("v1", "Node", json!({"status": {"capacity": {"cpu": "2000m"}}}));
     assert_eq!(node["status"], json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "2"}}));
     for (affinity, config, expected) in [
         ("None", json!({"clientIP": {"timeoutSeconds": 60}}), Value::Null),
@@ -138,14 +138,14 @@ fn other_kinds() {
         ("ClientIP", json!({}), json!({"clientIP": {"timeoutSeconds": 10_800}})),
         ("ClientIP", Value::Null, json!({"clientIP": {"timeoutSeconds": 10_800}})),
     ] {
-        let service = defaulted("v1", "Service", json!({"spec": {"sessionAffinity": affinity, "sessionAffinityConfig": config}}));
+        let service = with_defaults("v1", "Service", json!({"spec": {"sessionAffinity": affinity, "sessionAffinityConfig": config}}));
         assert_eq!(service["spec"]["sessionAffinityConfig"], expected, "{affinity} {config}");
     }
     let lease = json!({"metadata": {"name": "l"}});
-    assert_eq!(defaulted("coordination.k8s.io/v1", "Lease", lease), json!({"metadata": {"name": "l"}, "spec": {}}));
+    assert_eq!(with_defaults("coordination.k8s.io/v1", "Lease", lease), json!({"metadata": {"name": "l"}, "spec": {}}));
 }
 
-fn odd_value() -> impl Strategy<Value = Value> {
+fn arbitrary_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(json!(null)),
         Just(json!("")),
@@ -200,7 +200,7 @@ fn odd_value() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn idempotent_and_total(spec in odd_value(), metadata in odd_value(), status in odd_value()) {
+    fn idempotent_and_total(spec in arbitrary_value(), metadata in arbitrary_value(), status in arbitrary_value()) {
         for kind in crate::kinds::kinds() {
             let mut once = json!({"metadata": metadata, "spec": spec, "status": status});
             if !once["metadata"].is_object() { once["metadata"] = json!({"name": "n"}); }

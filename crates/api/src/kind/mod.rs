@@ -8,62 +8,63 @@ mod strategy;
 pub use strategy::Strategy;
 pub(crate) use strategy::{Column, DEFAULT_STRATEGY, NAME_COLUMN, Printer, QuotaEvaluator};
 
-/// Where objects of a kind live.
+/// The scope of a kind's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
     /// Inside one namespace.
     Namespaced,
-    /// Beside the namespaces.
+    /// Cluster-wide.
     Cluster,
 }
 
-/// What DELETE does when no propagation policy is given (spec/api.md 6.6, point 3).
+/// A deletion propagation policy (spec/api.md 6.6, point 3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
     /// Dependents stay and lose their owner reference.
     Orphan,
-    /// The object goes at once, dependents afterwards.
+    /// The object is deleted immediately and its dependents afterwards.
     Background,
-    /// Dependents go first.
+    /// Dependents are deleted before the object.
     Foreground,
 }
 
-/// One served kind.
+/// A kind served by the API.
 #[derive(Debug, Clone, Copy)]
 pub struct Kind {
-    /// "" for the core group.
+    /// API group, empty for the core group.
     pub group: &'static str,
-    /// `v1`.
+    /// API version, such as `v1`.
     pub version: &'static str,
-    /// `Job`.
+    /// Kind name, such as `Job`.
     pub kind: &'static str,
-    /// `jobs`: the resource name in URLs.
+    /// Resource name in URLs, such as `jobs`.
     pub plural: &'static str,
-    /// `job`.
+    /// Singular resource name, such as `job`.
     pub singular: &'static str,
-    /// `po` for pods.
+    /// Abbreviations, such as `po` for Pods.
     pub short_names: &'static [&'static str],
-    /// `all` where `kubectl get all` shows the kind.
+    /// Discovery categories, such as `all` for `kubectl get all`.
     pub categories: &'static [&'static str],
     /// Namespaced or cluster-wide.
     pub scope: Scope,
     /// Name in the schema, e.g. `io.k8s.api.batch.v1.Job`.
     pub definition: &'static str,
-    /// Paths below one object.
+    /// Subresources, such as `status`.
     pub subresources: &'static [Subresource],
-    /// DELETE without a policy.
+    /// Propagation policy for a DELETE that specifies none.
     pub default_propagation: Propagation,
     /// DELETE is graceful (Pods only).
     pub graceful: bool,
     /// PUT without resourceVersion is allowed (not for Leases and PodDisruptionBudgets).
     pub unconditional_update: bool,
-    /// DELETE answers with the object instead of a Status (pods, services, serviceaccounts, namespaces, ...).
+    /// DELETE returns the object instead of a Status.
     pub delete_returns_object: bool,
-    /// Field labels beside metadata.name and metadata.namespace: (label, JSON pointer into the object).
+    /// Selectable fields other than `metadata.name` and `metadata.namespace`, as
+    /// `(label, JSON pointer)`.
     pub field_labels: &'static [(&'static str, &'static str)],
-    /// metadata.generation is kept.
+    /// The server maintains `metadata.generation`.
     pub has_generation: bool,
-    /// PUT of what does not exist creates it (Leases, Services, Events, RBAC, ...).
+    /// PUT creates a missing object, as for Leases, Services and Events.
     pub create_on_update: bool,
     /// Verbs of the main resource, in discovery order.
     pub verbs: &'static [&'static str],
@@ -71,7 +72,7 @@ pub struct Kind {
     pub strategy: &'static Strategy,
 }
 
-/// A path below one object, such as `/status`.
+/// A subresource, such as `/status`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subresource {
     /// `status`, `log`, `binding`, `eviction`, ...
@@ -83,26 +84,26 @@ pub struct Subresource {
 }
 
 impl Kind {
-    /// `v1` or `batch/v1`.
+    /// Returns the `apiVersion`, such as `v1` or `batch/v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() { self.version.into() } else { [self.group, "/", self.version].concat() }
     }
     pub(crate) fn has_api_version(&self, api_version: &str) -> bool {
         if self.group.is_empty() { api_version == self.version } else { api_version.split_once('/') == Some((self.group, self.version)) }
     }
-    /// `jobs.batch`, `pods`: how messages name the resource.
+    /// Returns the group-qualified resource name, such as `jobs.batch` or `pods`.
     pub fn qualified_resource(&self) -> String {
         if self.group.is_empty() { self.plural.into() } else { format!("{}.{}", self.plural, self.group) }
     }
-    /// Whether objects live in a namespace.
+    /// Returns true if objects of this kind are namespaced.
     pub fn namespaced(&self) -> bool {
         self.scope == Scope::Namespaced
     }
-    /// Whether the kind can be listed and watched, but never has objects.
+    /// Returns true if the kind can be listed and watched but never has objects.
     pub fn is_always_empty(&self) -> bool {
         !self.verbs.contains(&"create")
     }
-    /// The subresource of that name, if the kind has it.
+    /// Looks up a subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|s| s.name == name)
     }

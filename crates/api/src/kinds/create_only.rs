@@ -1,12 +1,11 @@
-//! Kinds that are created but never stored: questions about access and identity, and bindings (spec/api.md 4.8, 7).
-//!
-//! In: nothing. Out: rows of the registry. Never: a kind that can be read.
+//! Kinds that can be created but are never stored: access reviews, identity reviews and bindings
+//! (spec/api.md 4.8, 7).
 
-use super::{Kind, PLAIN, Scope};
+use super::{Kind, DEFAULT_KIND, Scope};
 
-const QUESTION: Kind = Kind { verbs: &["create"], ..PLAIN };
-const IDENTITY: Kind = Kind { group: "authentication.k8s.io", scope: Scope::Cluster, ..QUESTION };
-const ACCESS: Kind = Kind { group: "authorization.k8s.io", scope: Scope::Cluster, ..QUESTION };
+const CREATE_ONLY_BASE: Kind = Kind { verbs: &["create"], ..DEFAULT_KIND };
+const IDENTITY: Kind = Kind { group: "authentication.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
+const ACCESS: Kind = Kind { group: "authorization.k8s.io", scope: Scope::Cluster, ..CREATE_ONLY_BASE };
 const SELF_SUBJECT_REVIEW: Kind = Kind {
     kind: "SelfSubjectReview",
     plural: "selfsubjectreviews",
@@ -16,7 +15,7 @@ const SELF_SUBJECT_REVIEW: Kind = Kind {
 };
 
 pub(super) static CREATE_ONLY: &[Kind] = &[
-    Kind { kind: "Binding", plural: "bindings", singular: "binding", definition: "io.k8s.api.core.v1.Binding", ..QUESTION },
+    Kind { kind: "Binding", plural: "bindings", singular: "binding", definition: "io.k8s.api.core.v1.Binding", ..CREATE_ONLY_BASE },
     SELF_SUBJECT_REVIEW,
     Kind {
         kind: "TokenReview",
@@ -25,7 +24,7 @@ pub(super) static CREATE_ONLY: &[Kind] = &[
         definition: "io.k8s.api.authentication.v1.TokenReview",
         ..IDENTITY
     },
-    // kubectl 1.27 asks only for this version.
+    // kubectl 1.27 only uses this version.
     Kind { version: "v1beta1", ..SELF_SUBJECT_REVIEW },
     Kind {
         kind: "SelfSubjectAccessReview",

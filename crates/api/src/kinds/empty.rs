@@ -1,19 +1,17 @@
-//! Kinds whose lists are always empty.
-//!
-//! In: nothing. Out: rows of the registry. Never: a verb that writes.
+//! Read-only kinds whose lists are always empty.
 
-use super::{Kind, PLAIN, Scope};
+use super::{Kind, DEFAULT_KIND, Scope};
 
-/// Of a kind that nobody can make objects of.
+/// Verbs of a read-only kind.
 const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
-const NEVER_MADE: Kind = Kind { verbs: READ_VERBS, ..PLAIN };
-const APPS: Kind = Kind { group: "apps", ..NEVER_MADE };
-const STORAGE: Kind = Kind { group: "storage.k8s.io", ..NEVER_MADE };
-const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..NEVER_MADE };
+const READ_ONLY: Kind = Kind { verbs: READ_VERBS, ..DEFAULT_KIND };
+const APPS: Kind = Kind { group: "apps", ..READ_ONLY };
+const STORAGE: Kind = Kind { group: "storage.k8s.io", ..READ_ONLY };
+const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..READ_ONLY };
 
-/// Kinds that clients take for granted and list beside Jobs (`kubectl apply --prune`, `cluster-info dump`, `create` of what might be a
-/// custom resource). There are none of them, and there cannot be: their lists are empty, and creating one is refused.
+/// Kinds that clients assume exist, for example in `kubectl apply --prune`, `cluster-info dump` and
+/// custom resource lookups. Their lists are empty and creates are rejected.
 pub(super) static EMPTY_KINDS: &[Kind] = &[
     Kind {
         kind: "ReplicationController",
@@ -22,7 +20,7 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         short_names: &["rc"],
         definition: "io.k8s.api.core.v1.ReplicationController",
         field_labels: &[("status.replicas", "/status/replicas")],
-        ..NEVER_MADE
+        ..READ_ONLY
     },
     Kind {
         kind: "DaemonSet",
@@ -64,7 +62,7 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         singular: "ingress",
         short_names: &["ing"],
         definition: "io.k8s.api.networking.v1.Ingress",
-        ..NEVER_MADE
+        ..READ_ONLY
     },
     Kind {
         group: "apiextensions.k8s.io",
@@ -74,7 +72,7 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         short_names: &["crd", "crds"],
         scope: Scope::Cluster,
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
-        ..NEVER_MADE
+        ..READ_ONLY
     },
     // kube-scheduler schedules nothing until it has listed all of the following.
     Kind {

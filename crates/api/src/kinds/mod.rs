@@ -18,8 +18,8 @@ use stored::KINDS;
 /// Verbs of most kinds' main resource, in discovery order (spec/api.md 3.3).
 const STANDARD_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// What most kinds share; each row overrides what differs.
-const PLAIN: Kind = Kind {
+/// Default values that each row overrides.
+const DEFAULT_KIND: Kind = Kind {
     group: "",
     version: "v1",
     kind: "",
@@ -41,27 +41,27 @@ const PLAIN: Kind = Kind {
     strategy: &DEFAULT_STRATEGY,
 };
 
-/// All kinds that objects can be made of, in discovery order (core first).
+/// Returns all stored kinds in discovery order (core first).
 pub fn kinds() -> &'static [Kind] {
     KINDS
 }
-/// These, and after them those whose lists are always empty.
+/// Returns the stored kinds followed by the always-empty kinds.
 pub fn served() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().chain(EMPTY_KINDS)
 }
-/// What can be created and is answered at once, without being stored.
+/// Returns the kinds that support only create and are never stored.
 pub fn create_only() -> &'static [Kind] {
     CREATE_ONLY
 }
-/// By URL: group, version, plural.
+/// Looks up a served kind by its URL components.
 pub fn by_resource(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
     served().find(|k| k.plural == plural && k.group == group && k.version == version)
 }
-/// By what a manifest says: apiVersion and kind.
+/// Looks up a stored kind by `apiVersion` and `kind`.
 pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {
     kinds().iter().find(|k| k.kind == kind && k.has_api_version(api_version))
 }
-/// Whether `api_version` and `kind` name a kind that never has objects.
+/// Returns true if `api_version` and `kind` name a kind that never has objects.
 pub(crate) fn is_always_empty(api_version: &str, kind: &str) -> bool {
     EMPTY_KINDS.iter().any(|k| k.kind == kind && k.has_api_version(api_version))
 }
@@ -78,12 +78,12 @@ mod tests {
         for kind in served() {
             assert!(seen.insert((kind.group, kind.version, kind.plural)), "{} twice", kind.plural);
             assert_eq!(by_resource(kind.group, kind.version, kind.plural).unwrap().kind, kind.kind);
-            let made = by_kind(&kind.api_version(), kind.kind).map(|found| found.plural);
-            assert_eq!(made, Some(kind.plural).filter(|_| kind.verbs.contains(&"create")));
+            let plural = by_kind(&kind.api_version(), kind.kind).map(|found| found.plural);
+            assert_eq!(plural, Some(kind.plural).filter(|_| kind.verbs.contains(&"create")));
             assert!(kind.definition.ends_with(&format!(".{}", kind.kind)));
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }
-        assert!(by_kind("batch/v1beta1", "CronJob").is_none(), "only what is served");
+        assert!(by_kind("batch/v1beta1", "CronJob").is_none(), "this version is not served");
     }
 
     #[test]

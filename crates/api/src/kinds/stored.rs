@@ -1,8 +1,6 @@
-//! The kinds that objects are made of, in discovery order (core first).
-//!
-//! In: nothing. Out: rows of the registry. Never: a kind of which nothing is stored (`create_only.rs` and `empty.rs` have those).
+//! The registry rows of stored kinds, in discovery order (core first).
 
-use super::{DEFAULT_STRATEGY, Kind, PLAIN, Propagation, Scope, Strategy, Subresource};
+use super::{DEFAULT_STRATEGY, Kind, DEFAULT_KIND, Propagation, Scope, Strategy, Subresource};
 use crate::{
     admission::{limit_range, quota},
     defaults, meta, names,
@@ -21,10 +19,10 @@ use crate::{
 
 const STATUS: Subresource = Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
 
-/// The methods that are passed on.
+/// Verbs of the `proxy` subresources.
 const PROXY: &[&str] = &["create", "delete", "get", "patch", "update"];
 
-const RBAC: Kind = Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..PLAIN };
+const RBAC: Kind = Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..DEFAULT_KIND };
 
 /// Field labels as in spec/api.md 6.5.
 pub(super) static KINDS: &[Kind] = &[
@@ -34,8 +32,8 @@ pub(super) static KINDS: &[Kind] = &[
         singular: "configmap",
         short_names: &["cm"],
         definition: "io.k8s.api.core.v1.ConfigMap",
-        strategy: &Strategy { validate: config::config_map, printer: table::simple::CONFIG_MAP, ..DEFAULT_STRATEGY },
-        ..PLAIN
+        strategy: &Strategy { validate: config::validate_config_map, printer: table::simple::CONFIG_MAP, ..DEFAULT_STRATEGY },
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Endpoints",
@@ -46,11 +44,11 @@ pub(super) static KINDS: &[Kind] = &[
         create_on_update: true,
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_endpoints,
-            validate: |new, _, errors| endpoints::endpoints(new, errors),
+            validate: |new, _, errors| endpoints::validate_endpoints(new, errors),
             printer: table::ENDPOINTS,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Event",
@@ -77,12 +75,12 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_update: |event, _| strategy::cluster::fill_event_fields(event),
             // Events are named after their object, which may be a role such as `system:node`.
             validate_name: names::path_segment,
-            validate: |new, _, errors| event::every(new, errors),
+            validate: |new, _, errors| event::validate_core(new, errors),
             tracks_fields_on_create: |_| false,
             printer: table::EVENT,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "LimitRange",
@@ -93,10 +91,10 @@ pub(super) static KINDS: &[Kind] = &[
         create_on_update: true,
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_limit_range,
-            validate: |new, _, errors| limits::limit_range(new, errors),
+            validate: |new, _, errors| limits::validate_limit_range(new, errors),
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Namespace",
@@ -119,7 +117,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::simple::NAMESPACE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Node",
@@ -137,7 +135,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::NODE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "PersistentVolumeClaim",
@@ -152,15 +150,15 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: strategy::storage::prepare_claim,
             warn_on_create: warnings::check_claim,
             warn_on_update: |claim, _| warnings::check_claim(claim),
-            validate: storage::claim,
-            validate_status: storage::same_class,
+            validate: storage::validate_claim,
+            validate_status: storage::validate_class_unchanged,
             check_supported: supported::check_claim,
             check_limit_range: limit_range::check_claim,
             quota: quota::CLAIM,
             printer: table::CLAIM,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "PersistentVolume",
@@ -175,12 +173,12 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_volume,
             prepare_create: strategy::storage::prepare_volume,
             record_status_time: strategy::storage::record_phase_transition,
-            validate: storage::volume,
+            validate: storage::validate_volume,
             check_supported: supported::check_volume,
             printer: table::VOLUME,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Pod",
@@ -221,9 +219,9 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: strategy::pod::prepare_create,
             prepare_update: strategy::pod::prepare_update,
             prepare_status_update: strategy::pod::prepare_status_update,
-            warn_on_create: warnings::pod::pod,
+            warn_on_create: warnings::pod::check_pod,
             validate: pod::validate,
-            validate_status: pod::update::status,
+            validate_status: pod::update::validate_status,
             check_supported: supported::check_pod,
             tracks_fields_on_create: |pod| meta::controller(pod).is_none(),
             check_limit_range: limit_range::check_pod,
@@ -231,7 +229,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::POD,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "PodTemplate",
@@ -245,11 +243,11 @@ pub(super) static KINDS: &[Kind] = &[
             has_spec_changed: |new, old| new["template"] != old["template"],
             warn_on_create: warnings::check_pod_template,
             warn_on_update: warnings::check_pod_template_update,
-            validate: |new, _, errors| pod::template(&new["template"], "template", errors),
+            validate: |new, _, errors| pod::validate_template(&new["template"], "template", errors),
             printer: table::simple::POD_TEMPLATE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "ResourceQuota",
@@ -262,13 +260,13 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_resource_quota,
             prepare_create: strategy::clear_status,
-            prepare_update: strategy::policy::keep_written_off,
-            validate: limits::resource_quota,
-            validate_status: |new, old, errors| limits::resource_quota(new, Some(old), errors),
+            prepare_update: strategy::policy::keep_released_pods,
+            validate: limits::validate_resource_quota,
+            validate_status: |new, old, errors| limits::validate_resource_quota(new, Some(old), errors),
             printer: table::simple::RESOURCE_QUOTA,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Secret",
@@ -280,11 +278,11 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_secret,
             warn_on_create: warnings::check_secret,
             warn_on_update: |secret, _| warnings::check_secret(secret),
-            validate: config::secret,
+            validate: config::validate_secret,
             printer: table::simple::SECRET,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "ServiceAccount",
@@ -299,7 +297,7 @@ pub(super) static KINDS: &[Kind] = &[
         }],
         delete_returns_object: true,
         strategy: &Strategy { printer: table::simple::SERVICE_ACCOUNT, ..DEFAULT_STRATEGY },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Service",
@@ -318,15 +316,15 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_update: strategy::service::update,
             warn_on_create: warnings::check_service,
             warn_on_update: |service, _| warnings::check_service(service),
-            validate_name: service::name,
-            validate: service::service,
-            validate_status: |new, _, errors| service::status(new, errors),
+            validate_name: service::validate_name,
+            validate: service::validate,
+            validate_status: |new, _, errors| service::validate_status(new, errors),
             check_supported: supported::check_service,
             quota: quota::SERVICE,
             printer: table::SERVICE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "batch",
@@ -344,7 +342,7 @@ pub(super) static KINDS: &[Kind] = &[
             defaults_only_spec_and_labels: true,
             prepare_create: strategy::batch::prepare_job,
             prepare_status_update: strategy::batch::prepare_job_status,
-            warn_on_create: warnings::job,
+            warn_on_create: warnings::check_job,
             warn_on_update: warnings::check_job_update,
             validate: batch::validate_job,
             validate_status: batch::validate_job_status,
@@ -353,7 +351,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::JOB,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "batch",
@@ -369,7 +367,7 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_cron_job,
             prepare_create: strategy::batch::prepare_cron_job,
             record_change_time: strategy::batch::record_schedule_change,
-            warn_on_create: warnings::cron_job,
+            warn_on_create: warnings::check_cron_job,
             warn_on_update: warnings::check_cron_job_update,
             validate: batch::validate_cron_job,
             validate_status: batch::validate_cron_job_status,
@@ -377,7 +375,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::CRON_JOB,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "certificates.k8s.io",
@@ -394,12 +392,12 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: strategy::clear_status,
             prepare_update: strategy::keep_spec,
             validate_name: names::path_segment,
-            validate: certificate_signing_request::create,
-            validate_status: certificate_signing_request::status_update,
+            validate: certificate_signing_request::validate,
+            validate_status: certificate_signing_request::validate_status,
             printer: table::SIGNING_REQUEST,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "coordination.k8s.io",
@@ -416,7 +414,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::simple::LEASE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "events.k8s.io",
@@ -439,12 +437,12 @@ pub(super) static KINDS: &[Kind] = &[
             ("type", "/type"),
         ],
         strategy: &Strategy {
-            validate: event::events,
+            validate: event::validate_events_v1,
             tracks_fields_on_create: |_| false,
             printer: table::EVENTS_V1_EVENT,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "policy",
@@ -459,12 +457,12 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_disruption_budget,
             prepare_create: strategy::policy::prepare_disruption_budget,
-            validate: |new, _, errors| disruption::budget(new, errors),
-            validate_status: |new, _, errors| disruption::status(new, errors),
+            validate: |new, _, errors| disruption::validate(new, errors),
+            validate_status: |new, _, errors| disruption::validate_status(new, errors),
             printer: table::simple::DISRUPTION_BUDGET,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         kind: "Role",
@@ -473,7 +471,7 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.rbac.v1.Role",
         strategy: &Strategy {
             validate_name: names::path_segment,
-            validate: |new, _, errors| rbac::role(Scope::Namespaced, new, errors),
+            validate: |new, _, errors| rbac::validate_role(Scope::Namespaced, new, errors),
             ..DEFAULT_STRATEGY
         },
         ..RBAC
@@ -486,7 +484,7 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
             validate_name: names::path_segment,
-            validate: |new, old, errors| rbac::binding(Scope::Namespaced, new, old, errors),
+            validate: |new, old, errors| rbac::validate_binding(Scope::Namespaced, new, old, errors),
             printer: table::simple::ROLE_BINDING,
             ..DEFAULT_STRATEGY
         },
@@ -500,7 +498,7 @@ pub(super) static KINDS: &[Kind] = &[
         definition: "io.k8s.api.rbac.v1.ClusterRole",
         strategy: &Strategy {
             validate_name: names::path_segment,
-            validate: |new, _, errors| rbac::role(Scope::Cluster, new, errors),
+            validate: |new, _, errors| rbac::validate_role(Scope::Cluster, new, errors),
             ..DEFAULT_STRATEGY
         },
         ..RBAC
@@ -514,7 +512,7 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
             validate_name: names::path_segment,
-            validate: |new, old, errors| rbac::binding(Scope::Cluster, new, old, errors),
+            validate: |new, old, errors| rbac::validate_binding(Scope::Cluster, new, old, errors),
             printer: table::simple::CLUSTER_ROLE_BINDING,
             ..DEFAULT_STRATEGY
         },
@@ -530,11 +528,11 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_endpoint_slice,
             has_spec_changed: strategy::service::has_slice_changed,
-            validate: endpoints::slice,
+            validate: endpoints::validate_slice,
             printer: table::ENDPOINT_SLICE,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "scheduling.k8s.io",
@@ -551,7 +549,7 @@ pub(super) static KINDS: &[Kind] = &[
             printer: table::simple::PRIORITY_CLASS,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
     Kind {
         group: "storage.k8s.io",
@@ -564,10 +562,10 @@ pub(super) static KINDS: &[Kind] = &[
         delete_returns_object: true,
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_storage_class,
-            validate: storage::class,
+            validate: storage::validate_class,
             printer: table::STORAGE_CLASS,
             ..DEFAULT_STRATEGY
         },
-        ..PLAIN
+        ..DEFAULT_KIND
     },
 ];

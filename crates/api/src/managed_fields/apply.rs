@@ -1,6 +1,7 @@
-//! Server-side apply. In: a live object (or none), a configuration as `decode::configuration` gives it, who applies it. Out: the merged
-//! object and the new owners, or the conflicts as a Status. Never: a default filled in, a change of a field that the configuration does not
-//! speak of and the applier did not own.
+//! Server-side apply: merges a configuration into a live object and updates field ownership.
+//!
+//! An apply only changes fields that the configuration sets or that the applier previously owned.
+//! The caller defaults and validates the result.
 
 use piecework_json::{Map, Value};
 
@@ -21,71 +22,77 @@ use crate::decode::{self, FieldValidation};
 use crate::kind::Kind;
 use crate::meta;
 use crate::status::Status;
-use crate::validation::ANNOTATIONS_BYTES;
+use crate::validation::MAX_ANNOTATIONS_BYTES;
 
-/// The owner of what an object held before anybody's ownership was recorded.
+/// Manager of the fields an object had before ownership was tracked.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// Where client-side apply keeps what it applied.
+/// Annotation in which client-side apply stores its configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The manager whose objects migrate from client-side apply.
 const MIGRATING_MANAGER: &str = "kubectl";
 
 /// A merged object, not yet defaulted and validated, and its owners.
 #[derive(Debug, Clone)]
-pub struct Applied {
+pub struct ApplyResult {
     pub object: Value,
     entries: Vec<Entry>,
-    own: Entry,
+    applier: Entry,
 }
 
-/// Merges `config` into `live`. With `force`, fields of other managers are taken over.
-pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<'_>, force: bool) -> Result<Applied, Status> {
-    let Some(shape) = super::root(kind) else {
+/// Merges `config` into `live`. With `force`, conflicting fields are taken over.
+///
+/// # Errors
+///
+/// Returns a 400 status if a list has missing or duplicate keys, or 409 if a changed field belongs
+/// to another manager and `force` is false.
+pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<'_>, force: bool) -> Result<ApplyResult, Status> {
+    let Some(shape) = super::root_shape(kind) else {
         return Err(Status::internal(format!("no schema for {}", kind.definition)));
     };
-    let config = scoped(kind, config, author);
-    let faults = check::lists(&config, shape);
-    if !faults.is_empty() {
-        return Err(untyped(kind, &config, &faults));
+    let config = restrict_to_subresource(kind, config, author);
+    let errors = check::check_lists(&config, shape);
+    if !errors.is_empty() {
+        return Err(typed_patch_error(kind, &config, &errors));
     }
-    let nothing = Value::Object(Map::new());
-    let mut entries = live.map(entries::stored).unwrap_or_default();
+    let empty_object = Value::Object(Map::new());
+    let mut entries = live.map(entries::from_object).unwrap_or_default();
     if let Some(live) = live
         && entries.is_empty()
     {
-        // Both halves: one without an owner would go as a whole with the only field that somebody has applied in it.
+        // Include the status. Without an owner it would be pruned entirely along with the last
+        // field applied in it.
         let mut fields = creation::fields(kind, live, "");
         if let Some(status) = creation::fields(kind, live, "status").get("f:status") {
             fields["f:status"] = status.clone();
         }
-        entries.push(Entry { manager: BEFORE_FIRST_APPLY.into(), fields, ..entry(kind, author, Operation::Update) });
+        entries.push(Entry { manager: BEFORE_FIRST_APPLY.into(), fields, ..new_entry(kind, author, Operation::Update) });
     }
-    let live = live.unwrap_or(&nothing);
-    let mut own = entry(kind, author, Operation::Apply);
+    let live = live.unwrap_or(&empty_object);
+    let mut applier = new_entry(kind, author, Operation::Apply);
     let mut applied_before = FieldSet::default();
     entries.retain(|other| {
-        let is_own = other.same_owner(&own);
-        if is_own {
+        let is_applier = other.same_owner(&applier);
+        if is_applier {
             applied_before = other.set();
-            own.time.clone_from(&other.time);
+            applier.time.clone_from(&other.time);
         }
-        !is_own
+        !is_applier
     });
-    let mut wanted = owned::leaves(&config, shape);
-    strip(kind, &mut wanted, author.subresource);
+    let mut applied_fields = owned::leaves(&config, shape);
+    strip(kind, &mut applied_fields, author.subresource);
 
     let mut merged = merge(Some(live), &config, shape);
-    let mut kept = wanted.clone();
+    let mut retained = applied_fields.clone();
     for other in &entries {
-        kept.extend(&other.set());
+        retained.extend(&other.set());
     }
     let mut abandoned = applied_before.with_named_parents(shape);
-    abandoned.subtract(&kept.with_named_parents(shape));
-    // Every object has metadata, whoever owns something in it.
+    abandoned.subtract(&retained.with_named_parents(shape));
+    // `metadata` itself must never be pruned.
     super::disown_metadata(&mut abandoned);
     remove(&mut merged, &abandoned, shape);
 
-    // What is empty and was not there before changes nothing.
+    // An empty value for a previously absent field is not a change.
     empty::drop_unless_in(Some(live), &mut merged, kind);
     let mut comparison = compare(live, &merged, shape);
     for set in [&mut comparison.added, &mut comparison.modified, &mut comparison.removed] {
@@ -95,7 +102,7 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
     if !force {
         let mut conflicts = Conflicts::find(entries.iter(), &changed);
         if !conflicts.is_empty() && author.manager == MIGRATING_MANAGER {
-            conflicts.allow(&applied_by_client(kind, live, shape));
+            conflicts.allow(&client_side_fields(kind, live, shape));
         }
         if !conflicts.is_empty() {
             return Err(conflicts.into_status());
@@ -110,34 +117,34 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, author: &Author<
             other.fields = fields_v1::encode(&set);
         }
     }
-    own.fields = fields_v1::encode(&wanted);
+    applier.fields = fields_v1::encode(&applied_fields);
     empty::drop_empty(&mut merged, kind);
     if author.manager == MIGRATING_MANAGER {
-        renew_last_applied(&mut merged, &config);
+        update_last_applied(&mut merged, &config);
     }
-    Ok(Applied { object: merged, entries, own })
+    Ok(ApplyResult { object: merged, entries, applier })
 }
 
-impl Applied {
-    /// Writes the owners into the finished object. The time of the applier's entry moves only when something else changed, so that applying
-    /// the same again is no write.
-    pub fn settle(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
-        let Applied { entries, mut own, .. } = self;
-        let list = |own: Entry| entries::print(entries.iter().cloned().chain([own]).collect());
-        let unmoved = list(own.clone());
-        let same = old.is_some_and(|old| {
+impl ApplyResult {
+    /// Writes `managedFields` into the final object. The applier's timestamp only advances if
+    /// something else changed, so repeating an apply is a no-op.
+    pub fn write_managed_fields(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
+        let ApplyResult { entries, mut applier, .. } = self;
+        let list = |applier: Entry| entries::serialize(entries.iter().cloned().chain([applier]).collect());
+        let with_old_time = list(applier.clone());
+        let unchanged = old.is_some_and(|old| {
             let owners = old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new()));
-            super::put(new, owners.clone());
-            owners == unmoved && *new == *old
+            super::set_managed_fields(new, owners.clone());
+            owners == with_old_time && *new == *old
         });
-        if !same {
-            own.time = author.time.into();
-            super::put(new, list(own));
+        if !unchanged {
+            applier.time = author.time.into();
+            super::set_managed_fields(new, list(applier));
         }
     }
 }
 
-fn entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
+fn new_entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
     Entry {
         manager: author.manager.into(),
         operation,
@@ -148,8 +155,8 @@ fn entry(kind: &Kind, author: &Author<'_>, operation: Operation) -> Entry {
     }
 }
 
-/// What the path that was asked for can change.
-fn scoped(kind: &Kind, config: &Value, author: &Author<'_>) -> Value {
+/// Restricts a configuration to the fields that the target subresource can change.
+fn restrict_to_subresource(kind: &Kind, config: &Value, author: &Author<'_>) -> Value {
     let mut config = config.clone();
     if let Some(map) = config.as_object_mut() {
         if matches!(author.subresource, "status" | "approval") {
@@ -168,27 +175,29 @@ fn scoped(kind: &Kind, config: &Value, author: &Author<'_>) -> Value {
     config
 }
 
-/// Who applied on the client's side before may do so again: it then compares with what was applied last, here or there.
-fn renew_last_applied(merged: &mut Value, config: &Value) {
+/// Refreshes an existing last-applied annotation, so that a later client-side apply diffs against
+/// the latest configuration.
+fn update_last_applied(merged: &mut Value, config: &Value) {
     let annotations = merged.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations"));
-    let known = annotations.and_then(|annotations| annotations.get_mut(LAST_APPLIED));
-    let Some(known) = known.filter(|known| known.as_str().is_some_and(|text| !text.is_empty())) else { return };
+    let annotation = annotations.and_then(|annotations| annotations.get_mut(LAST_APPLIED));
+    let Some(annotation) = annotation.filter(|annotation| annotation.as_str().is_some_and(|text| !text.is_empty())) else { return };
     let mut config = config.clone();
     if let Some(annotations) =
         config.get_mut("metadata").and_then(|metadata| metadata.get_mut("annotations")).and_then(Value::as_object_mut)
     {
         annotations.remove(LAST_APPLIED);
     }
-    *known = Value::from(format!("{config}\n"));
-    // That it does not fit is why many turn to this way of applying.
+    *annotation = Value::from(format!("{config}\n"));
+    // Drop an oversized annotation. Its size limit is a common reason to use server-side apply.
     let Some(annotations) = merged["metadata"]["annotations"].as_object_mut() else { return };
-    if annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum::<usize>() > ANNOTATIONS_BYTES {
+    if annotations.iter().map(|(name, value)| name.len() + value.as_str().map_or(0, str::len)).sum::<usize>() > MAX_ANNOTATIONS_BYTES {
         annotations.remove(LAST_APPLIED);
     }
 }
 
-/// What client-side apply owns for sure: what its annotation says and the live object still has.
-fn applied_by_client(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
+/// Returns the fields owned by client-side apply: those in the annotation that still match the live
+/// object.
+fn client_side_fields(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
     let annotation = meta::annotations(live).and_then(|map| map.get(LAST_APPLIED)).and_then(Value::as_str);
     let parsed = annotation.and_then(|text| decode::parse_json(text.as_bytes()).ok());
     let Some(decoded) = parsed.and_then(|(value, _)| decode::object(kind, value, Vec::new(), FieldValidation::Ignore).ok()) else {
@@ -202,14 +211,14 @@ fn applied_by_client(kind: &Kind, live: &Value, shape: Shape) -> FieldSet {
     set
 }
 
-/// 400 for a configuration that cannot be typed.
-pub fn untyped(kind: &Kind, config: &Value, faults: &[String]) -> Status {
+/// Builds the 400 status for a configuration that does not fit the schema.
+pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Status {
     let (namespace, name) = (meta::namespace(config), meta::name(config));
-    let place = if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
-    let faults = match faults {
+    let object_name = if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
+    let errors = match errors {
         [one] => one.clone(),
-        many => format!("errors:\n{}", many.iter().map(|fault| format!("  {fault}")).collect::<Vec<_>>().join("\n")),
+        many => format!("errors:\n{}", many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")),
     };
     let (group, version) = (kind.group, kind.version);
-    Status::bad_request(format!("failed to create typed patch object ({place}; {group}/{version}, Kind={}): {faults}", kind.kind))
+    Status::bad_request(format!("failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}", kind.kind))
 }

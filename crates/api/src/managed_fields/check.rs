@@ -1,5 +1,4 @@
-//! Whether a configuration can be merged at all. In: a decoded configuration. Out: what is wrong with its lists, with paths.
-//! Never: a rule about values (that is `validation`).
+//! Checks an apply configuration's lists for missing and duplicate keys.
 
 use std::collections::BTreeSet;
 
@@ -7,27 +6,27 @@ use piecework_json::Value;
 
 use super::path::PathElement;
 use super::shape::{self, Shape};
-use crate::status::shortened;
+use crate::status::abbreviate;
 
-/// The most faults of one configuration that are reported.
-pub(super) const MAXIMUM_REPORTED_FAULTS: usize = 100;
+/// Maximum number of errors reported per configuration.
+pub(super) const MAX_REPORTED_ERRORS: usize = 100;
 
-pub(super) fn lists(value: &Value, shape: Shape) -> Vec<String> {
-    let mut faults = Vec::new();
-    walk(value, shape, "", &mut faults);
-    faults
+pub(super) fn check_lists(value: &Value, shape: Shape) -> Vec<String> {
+    let mut errors = Vec::new();
+    walk(value, shape, "", &mut errors);
+    errors
 }
 
-fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
-    let report = |faults: &mut Vec<String>, fault: std::fmt::Arguments<'_>| {
-        if faults.len() < MAXIMUM_REPORTED_FAULTS {
-            faults.push(format!("{path}: {fault}"));
+fn walk(value: &Value, shape: Shape, path: &str, errors: &mut Vec<String>) {
+    let report = |errors: &mut Vec<String>, error: std::fmt::Arguments<'_>| {
+        if errors.len() < MAX_REPORTED_ERRORS {
+            errors.push(format!("{path}: {error}"));
         }
     };
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
             for (name, value) in map {
-                walk(value, shape.member(name).unwrap_or(Shape::Leaf), &format!("{path}.{}", shortened(name)), faults);
+                walk(value, shape.member(name).unwrap_or(Shape::Leaf), &format!("{path}.{}", abbreviate(name)), errors);
             }
         }
         (Shape::ListMap { element, keys }, Value::Array(list)) => {
@@ -35,7 +34,7 @@ fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
             for (index, item) in list.iter().enumerate() {
                 if let Some(missing) = keys.iter().find(|key| shape::key_value(element, item, key).is_none()) {
                     report(
-                        faults,
+                        errors,
                         format_args!(
                             "element {index}: associative list with keys has an element that omits key field {missing:?} (and doesn't have default \
                          value)"
@@ -44,10 +43,10 @@ fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
                     continue;
                 }
                 let key = shape::item_key(element, keys, item);
-                let shown = shortened(&key.to_string()).into_owned();
-                walk(item, Shape::of_type(element), &format!("{path}{shown}"), faults);
+                let key_text = abbreviate(&key.to_string()).into_owned();
+                walk(item, Shape::from_type(element), &format!("{path}{key_text}"), errors);
                 if !seen.insert(key) {
-                    report(faults, format_args!("duplicate entries for key {shown}"));
+                    report(errors, format_args!("duplicate entries for key {key_text}"));
                 }
             }
         }
@@ -56,7 +55,7 @@ fn walk(value: &Value, shape: Shape, path: &str, faults: &mut Vec<String>) {
             for item in list {
                 let element = PathElement::value(item);
                 if !seen.insert(element.clone()) {
-                    report(faults, format_args!("duplicate entries for key {element}"));
+                    report(errors, format_args!("duplicate entries for key {element}"));
                 }
             }
         }

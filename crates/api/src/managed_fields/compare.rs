@@ -1,7 +1,6 @@
-//! What differs between two values.
+//! Computes the paths added, modified and removed between two values.
 //!
-//! In: the values and their shape. Out: the paths that were added, modified and removed. Never: a walk through equal parts. They are
-//! skipped as wholes, so the cost is that of one comparison and of what changed.
+//! Equal subtrees are skipped, so the cost is one equality check plus the size of the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +11,7 @@ use super::path::PathElement;
 use super::set::{FieldSet, Node};
 use super::shape::{self, Shape};
 
-/// Paths by what became of them.
+/// The paths that differ between two values.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
     pub(super) added: FieldSet,
@@ -21,7 +20,7 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    /// Added and modified together.
+    /// Returns the union of added and modified paths.
     pub(super) fn changed(&self) -> FieldSet {
         let mut changed = self.added.clone();
         changed.extend(&self.modified);
@@ -29,7 +28,7 @@ impl Comparison {
     }
 }
 
-/// The same for one value and what is below it.
+/// The differences within one subtree.
 #[derive(Default)]
 struct Difference {
     added: Node,
@@ -38,39 +37,39 @@ struct Difference {
 }
 
 impl Difference {
-    fn put(&mut self, element: PathElement, inner: Difference) {
+    fn insert(&mut self, element: PathElement, inner: Difference) {
         if !inner.removed.is_empty() {
-            self.removed.below.attach(element.clone(), inner.removed);
+            self.removed.children.attach(element.clone(), inner.removed);
         }
         if !inner.modified.is_empty() {
-            self.modified.below.attach(element.clone(), inner.modified);
+            self.modified.children.attach(element.clone(), inner.modified);
         }
-        self.added.below.attach(element, inner.added);
+        self.added.children.attach(element, inner.added);
     }
 }
 
 pub(super) fn compare(old: &Value, new: &Value, shape: Shape) -> Comparison {
-    let difference = values(Some(old), Some(new), shape);
-    Comparison { added: difference.added.below, modified: difference.modified.below, removed: difference.removed.below }
+    let difference = compare_values(Some(old), Some(new), shape);
+    Comparison { added: difference.added.children, modified: difference.modified.children, removed: difference.removed.children }
 }
 
-fn values(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Difference {
+fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: Shape) -> Difference {
     let mut difference = Difference::default();
     match (old, new) {
         (None, None) => {}
-        (None, Some(new)) => difference.added = owned::everything(new, shape),
-        (Some(old), None) => difference.removed = owned::everything(old, shape),
+        (None, Some(new)) => difference.added = owned::all_paths(new, shape),
+        (Some(old), None) => difference.removed = owned::all_paths(old, shape),
         (Some(old), Some(new)) if old == new => {}
         (Some(old), Some(new)) => match (shape, old, new) {
-            (Shape::Struct(_) | Shape::Map(_), Value::Object(old), Value::Object(new)) => maps(old, new, shape, &mut difference),
-            (Shape::ListMap { .. }, Value::Array(old), Value::Array(new)) => lists(old, new, shape, &mut difference),
+            (Shape::Struct(_) | Shape::Map(_), Value::Object(old), Value::Object(new)) => compare_maps(old, new, shape, &mut difference),
+            (Shape::ListMap { .. }, Value::Array(old), Value::Array(new)) => compare_lists(old, new, shape, &mut difference),
             (Shape::Set, Value::Array(old), Value::Array(new)) => {
                 let (old, new) = (elements(old), elements(new));
                 for element in old.difference(&new) {
-                    difference.removed.below.attach(element.clone(), Node::member());
+                    difference.removed.children.attach(element.clone(), Node::member());
                 }
                 for element in new.difference(&old) {
-                    difference.added.below.attach(element.clone(), Node::member());
+                    difference.added.children.attach(element.clone(), Node::member());
                 }
             }
             _ => difference.modified = Node::member(),
@@ -83,34 +82,35 @@ fn elements(set: &[Value]) -> BTreeSet<PathElement> {
     set.iter().map(PathElement::value).collect()
 }
 
-fn maps(old: &Map, new: &Map, shape: Shape, difference: &mut Difference) {
-    let gone = old.keys().filter(|name| !new.contains_key(name));
-    for name in new.keys().chain(gone) {
+fn compare_maps(old: &Map, new: &Map, shape: Shape, difference: &mut Difference) {
+    let removed = old.keys().filter(|name| !new.contains_key(name));
+    for name in new.keys().chain(removed) {
         let Some(inner) = shape.member(name) else { continue };
         let (old, new) = (old.get(name), new.get(name));
         if old != new {
-            difference.put(PathElement::field(name), values(old, new, inner));
+            difference.insert(PathElement::field(name), compare_values(old, new, inner));
         }
     }
 }
 
-fn lists(old: &[Value], new: &[Value], shape: Shape, difference: &mut Difference) {
-    let (old, new) = (by_key(old, shape), by_key(new, shape));
-    let gone = old.keys().filter(|key| !new.contains_key(*key));
-    for key in new.keys().chain(gone) {
+fn compare_lists(old: &[Value], new: &[Value], shape: Shape, difference: &mut Difference) {
+    let (old, new) = (group_by_key(old, shape), group_by_key(new, shape));
+    let removed = old.keys().filter(|key| !new.contains_key(*key));
+    for key in new.keys().chain(removed) {
         let inner = shape.child(key);
-        let found = match (only(old.get(key)), only(new.get(key))) {
-            (Some(old), Some(new)) => values(old, new, inner),
-            // Stored objects may have items with equal keys (variables that are set twice): these are compared together.
+        let item_difference = match (single_item(old.get(key)), single_item(new.get(key))) {
+            (Some(old), Some(new)) => compare_values(old, new, inner),
+            // Stored lists may have duplicate keys, such as repeated environment variables. These
+            // items are compared as a group.
             _ if old.get(key) == new.get(key) => continue,
             _ => Difference { modified: Node::member(), ..Difference::default() },
         };
-        difference.put(key.clone(), found);
+        difference.insert(key.clone(), item_difference);
     }
 }
 
-/// None when there are several items of that key.
-fn only<'v>(items: Option<&Vec<&'v Value>>) -> Option<Option<&'v Value>> {
+/// Returns the item for a key, `Some(None)` if there is none, or `None` if there are several.
+fn single_item<'v>(items: Option<&Vec<&'v Value>>) -> Option<Option<&'v Value>> {
     match items.map(Vec::as_slice) {
         None => Some(None),
         Some([item]) => Some(Some(*item)),
@@ -118,7 +118,7 @@ fn only<'v>(items: Option<&Vec<&'v Value>>) -> Option<Option<&'v Value>> {
     }
 }
 
-fn by_key(list: &[Value], shape: Shape) -> BTreeMap<PathElement, Vec<&Value>> {
+fn group_by_key(list: &[Value], shape: Shape) -> BTreeMap<PathElement, Vec<&Value>> {
     let mut items: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     if let Shape::ListMap { element, keys } = shape {
         for item in list {

@@ -1,18 +1,16 @@
-//! Refusals of an apply (spec/api.md 6.8, "Conflict (SSA)").
-//!
-//! In: owners and paths. Out: a 409 whose message and causes name both. Never: an owner without a path that the applier wants to change.
+//! Detects apply conflicts and reports them as a 409 status (spec/api.md 6.8, "Conflict (SSA)").
 
 use super::entries::{Entry, Operation};
 use super::set::FieldSet;
 use crate::status::{Cause, Details, Status};
 
-/// Fields that an applier wants to change and somebody else owns, by owner.
+/// Conflicting fields, grouped by their current owner.
 pub(super) struct Conflicts(pub(super) Vec<(String, FieldSet)>);
 
 impl Conflicts {
-    /// Those of `others` that own something in `wanted`.
-    pub(super) fn find<'e>(others: impl Iterator<Item = &'e Entry>, wanted: &FieldSet) -> Self {
-        let owners = others.map(|entry| (owner(entry), entry.set().intersection(wanted)));
+    /// Finds the entries in `others` that own a field in `changed`.
+    pub(super) fn find<'e>(others: impl Iterator<Item = &'e Entry>, changed: &FieldSet) -> Self {
+        let owners = others.map(|entry| (format_owner(entry), entry.set().intersection(changed)));
         Conflicts(owners.filter(|(_, set)| !set.is_empty()).collect())
     }
 
@@ -20,7 +18,7 @@ impl Conflicts {
         self.0.is_empty()
     }
 
-    /// Without conflicts about these fields.
+    /// Removes conflicts on the given fields.
     pub(super) fn allow(&mut self, fields: &FieldSet) {
         for (_, set) in &mut self.0 {
             set.subtract(fields);
@@ -56,8 +54,8 @@ impl Conflicts {
     }
 }
 
-/// `"kubectl" with subresource "status" using batch/v1`.
-fn owner(entry: &Entry) -> String {
+/// Formats an owner, such as `"kubectl" with subresource "status" using batch/v1`.
+fn format_owner(entry: &Entry) -> String {
     let mut text = format!("{:?}", entry.manager);
     if !entry.subresource.is_empty() {
         text.push_str(&format!(" with subresource {:?}", entry.subresource));

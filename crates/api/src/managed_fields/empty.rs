@@ -1,6 +1,6 @@
-//! Values that say nothing (`Field::says_nothing`). An applied configuration may hold them, and its applier owns them; objects never do
-//! (see `decode`).
-//! In: an object, and another one. Out: the object without those that the other one lacks. Never: a change of what is not empty.
+//! Drops empty optional values after an apply.
+//!
+//! A configuration may contain and own them, but stored objects never have them (see `decode`).
 
 use std::collections::BTreeMap;
 
@@ -10,52 +10,52 @@ use super::shape;
 use crate::kind::Kind;
 use crate::schema::{self, Definition, ListType, Type};
 
-/// Drops every value that says nothing.
+/// Drops all empty optional values.
 pub fn drop_empty(object: &mut Value, kind: &Kind) {
     drop_unless_in(None, object, kind);
 }
 
-/// The same, unless `other` has the same field.
+/// Drops empty optional values unless `other` has the same field.
 pub(super) fn drop_unless_in(other: Option<&Value>, object: &mut Value, kind: &Kind) {
     if let Some(definition) = schema::definition(kind.definition) {
-        fields(definition, object, other);
+        prune_fields(definition, object, other);
     }
 }
 
-fn fields(definition: &'static Definition, object: &mut Value, other: Option<&Value>) {
+fn prune_fields(definition: &'static Definition, object: &mut Value, other: Option<&Value>) {
     let Some(map) = object.as_object_mut() else { return };
     map.retain(|name, value| {
         let Some(field) = definition.field(name) else { return true };
-        let same = other.and_then(|other| other.get(name));
-        if field.says_nothing(value) {
-            return same.is_some();
+        let counterpart = other.and_then(|other| other.get(name));
+        if field.omits(value) {
+            return counterpart.is_some();
         }
         let keys = match &field.list_type {
             ListType::Map(keys) => Some(keys.as_slice()),
             _ => None,
         };
-        within(&field.field_type, keys, value, same);
+        prune_value(&field.field_type, keys, value, counterpart);
         true
     });
 }
 
-fn within(expected: &'static Type, keys: Option<&'static [String]>, value: &mut Value, other: Option<&Value>) {
+fn prune_value(expected: &'static Type, keys: Option<&'static [String]>, value: &mut Value, other: Option<&Value>) {
     match (expected, value) {
-        (Type::Object(id), value) => fields(id.get(), value, other),
+        (Type::Object(id), value) => prune_fields(id.get(), value, other),
         (Type::List(element), Value::Array(list)) => {
             let Some((keys, items)) = keys.zip(other.and_then(Value::as_array)) else {
-                return list.iter_mut().for_each(|item| within(element, None, item, None));
+                return list.iter_mut().for_each(|item| prune_value(element, None, item, None));
             };
-            // The first of several with one key; the later ones are overwritten.
-            let known: BTreeMap<_, _> = items.iter().rev().map(|item| (shape::item_key(element, keys, item), item)).collect();
+            // Iterate in reverse so that the first of several items with one key wins.
+            let by_key: BTreeMap<_, _> = items.iter().rev().map(|item| (shape::item_key(element, keys, item), item)).collect();
             for item in list {
-                let same = known.get(&shape::item_key(element, keys, item)).copied();
-                within(element, None, item, same);
+                let counterpart = by_key.get(&shape::item_key(element, keys, item)).copied();
+                prune_value(element, None, item, counterpart);
             }
         }
         (Type::Map(element), Value::Object(map)) => {
             for (name, value) in map.iter_mut() {
-                within(element, None, value, other.and_then(|other| other.get(name)));
+                prune_value(element, None, value, other.and_then(|other| other.get(name)));
             }
         }
         _ => {}
@@ -68,24 +68,24 @@ mod tests {
 
     use piecework_json::json;
 
-    use super::super::{Applied, Author, apply, entries};
+    use super::super::{ApplyResult, Author, apply, entries};
     use super::*;
     use crate::{decode, kinds, status::Status};
 
-    /// An apply to `live`, and the object and owners that it leaves.
-    fn applied(live: Option<&Value>, manager: &str, spec: &Value, force: bool) -> Result<Value, Status> {
+    /// Applies `spec` to `live` and returns the object with its managed fields.
+    fn apply_spec(live: Option<&Value>, manager: &str, spec: &Value, force: bool) -> Result<Value, Status> {
         let pod = kinds::by_kind("v1", "Pod").unwrap();
         let config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": spec});
         let decoded = decode::configuration(pod, config, Vec::new(), decode::FieldValidation::Strict)?;
         let author = Author { manager, subresource: "", time: "2026-11-25T09:00:00Z" };
-        let applied: Applied = apply(pod, live, &decoded.object, &author, force)?;
+        let applied: ApplyResult = apply(pod, live, &decoded.object, &author, force)?;
         let mut object = applied.object.clone();
-        applied.settle(&mut object, live, &author);
+        applied.write_managed_fields(&mut object, live, &author);
         Ok(object)
     }
 
-    /// Configuration, what its applier owns, and the merged `spec` (structured-merge-diff: an empty map or atomic list is owned, a list
-    /// that is owned by its items is not).
+    /// As in structured-merge-diff, an empty map or atomic list is owned, but an empty associative
+    /// list is not. Rows are (configuration, owned paths, merged `spec`).
     #[test]
     fn empty_lists_and_maps_are_owned_and_not_kept() {
         let live = json!({"nodeSelector": {"a": "b"}, "tolerations": [{"key": "k"}], "hostAliases": [{"ip": "1.1.1.1"}]});
@@ -103,15 +103,15 @@ mod tests {
             (json!({"hostNetwork": false}), vec![".spec.hostNetwork"], live.clone()),
             (json!({"overhead": {}, "securityContext": {"sysctls": []}}), vec![".spec.overhead", ".spec.securityContext.sysctls"], secured),
         ];
-        let first = applied(None, "first", &live, false).unwrap();
-        for (spec, owned, wanted) in rows {
-            let second = applied(Some(&first), "second", &spec, true).unwrap();
-            assert_eq!(second["spec"], wanted, "{spec}");
-            let entry = entries::stored(&second).into_iter().find(|entry| entry.manager == "second");
+        let first = apply_spec(None, "first", &live, false).unwrap();
+        for (spec, owned, expected_spec) in rows {
+            let second = apply_spec(Some(&first), "second", &spec, true).unwrap();
+            assert_eq!(second["spec"], expected_spec, "{spec}");
+            let entry = entries::from_object(&second).into_iter().find(|entry| entry.manager == "second");
             assert_eq!(entry.map(|entry| entry.set().paths()).unwrap_or_default(), owned, "{spec}");
-            assert_eq!(applied(Some(&second), "second", &spec, false).unwrap(), second, "{spec}: the same again is no change");
+            assert_eq!(apply_spec(Some(&second), "second", &spec, false).unwrap(), second, "{spec}: reapplying must be a no-op");
         }
-        let refused = applied(Some(&first), "second", &json!({"tolerations": []}), false).unwrap_err();
-        assert!(refused.message.contains("conflict with \"first\": .spec.tolerations"), "{}", refused.message);
+        let conflict = apply_spec(Some(&first), "second", &json!({"tolerations": []}), false).unwrap_err();
+        assert!(conflict.message.contains("conflict with \"first\": .spec.tolerations"), "{}", conflict.message);
     }
 }

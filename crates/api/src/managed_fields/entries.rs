@@ -1,5 +1,7 @@
-//! `metadata.managedFields`: who owns what. In: the list of an object or of a request. Out: entries, in their published order, at most ten
-//! of them updaters. Never: an entry that owns nothing; two entries of the same manager, operation, version and subresource.
+//! Parses and serializes `metadata.managedFields`.
+//!
+//! A stored list is sorted, has no empty entries and has one entry per manager, operation, version
+//! and subresource.
 
 use std::cmp::Ordering;
 
@@ -8,16 +10,17 @@ use piecework_json::{Map, Text, Value, json};
 use super::fields_v1;
 use super::set::FieldSet;
 
-/// The most entries of operation Update; the oldest beyond it are folded into one (spec/api.md 6.10).
-pub const MAXIMUM_UPDATE_ENTRIES: usize = 10;
-/// The most entries of a request that are used; with more, what is stored stays.
-pub const MAXIMUM_SENT_ENTRIES: usize = 100;
-/// The same for the bytes of an entry's manager, version and subresource together: a conflict repeats them for each field.
-pub const MAXIMUM_OWNER_BYTES: usize = 512;
-/// The manager of folded entries.
+/// Maximum number of `Update` entries. Beyond it, the oldest are merged (spec/api.md 6.10).
+pub const MAX_UPDATE_ENTRIES: usize = 10;
+/// Maximum number of entries in a request. A longer list is ignored.
+pub const MAX_REQUEST_ENTRIES: usize = 100;
+/// Maximum combined size of the manager, version and subresource in a request's entry, which a
+/// conflict repeats for each field.
+pub const MAX_OWNER_BYTES: usize = 512;
+/// Manager name for merged entries.
 const ANCIENT_CHANGES: &str = "ancient-changes";
 
-/// How a manager came to own fields; appliers sort first.
+/// The operation through which a manager owns fields. `Apply` sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
     Apply,
@@ -32,7 +35,7 @@ pub(super) struct Entry {
     /// RFC 3339, empty when unknown.
     pub(super) time: Text,
     pub(super) subresource: Text,
-    /// FieldsV1, as written.
+    /// The owned fields, encoded as FieldsV1.
     pub(super) fields: Value,
 }
 
@@ -58,7 +61,7 @@ impl Entry {
         })
     }
 
-    fn print(self) -> Value {
+    fn into_value(self) -> Value {
         let fields = [
             ("apiVersion", self.api_version.into()),
             ("fieldsType", "FieldsV1".into()),
@@ -70,7 +73,7 @@ impl Entry {
         Value::Object(fields.into_iter().chain(optional.map(|(name, text)| (name, text.into()))).collect())
     }
 
-    /// Whether both are the same owner. An applier stays the same one when it applies in another version.
+    /// Returns true if both entries have the same owner. The API version is ignored for appliers.
     pub(super) fn same_owner(&self, other: &Entry) -> bool {
         self.manager == other.manager
             && self.operation == other.operation
@@ -78,7 +81,7 @@ impl Entry {
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
-    /// The set; empty when what is stored is no FieldsV1.
+    /// Decodes the owned fields. Invalid FieldsV1 yields an empty set.
     pub(super) fn set(&self) -> FieldSet {
         fields_v1::decode(&self.fields).unwrap_or_default()
     }
@@ -88,79 +91,81 @@ impl Entry {
     }
 }
 
-/// The entries of an object that this server wrote.
-pub(super) fn stored(object: &Value) -> Vec<Entry> {
+/// Parses the entries of a stored object.
+pub(super) fn from_object(object: &Value) -> Vec<Entry> {
     object["metadata"]["managedFields"].as_array().into_iter().flatten().filter_map(Entry::parse).collect()
 }
 
-/// What a request says about ownership.
-pub(super) enum Sent {
-    /// Nothing that can be used: what is stored stays.
-    Nothing,
-    /// `[{}]`: forget everything (an empty list says nothing, so that clients which do not know the field cannot erase it).
+/// The `managedFields` value of a request.
+pub(super) enum RequestEntries {
+    /// Absent or invalid, so the stored entries are kept.
+    Ignored,
+    /// `[{}]`, which clears all entries. An empty list does not, so clients unaware of the field
+    /// cannot erase it.
     Reset,
     Entries(Vec<Entry>),
 }
 
-pub(super) fn sent(list: Option<&Value>) -> Sent {
-    let Some(list) = list.and_then(Value::as_array).filter(|list| (1..=MAXIMUM_SENT_ENTRIES).contains(&list.len())) else {
-        return Sent::Nothing;
+pub(super) fn from_request(list: Option<&Value>) -> RequestEntries {
+    let Some(list) = list.and_then(Value::as_array).filter(|list| (1..=MAX_REQUEST_ENTRIES).contains(&list.len())) else {
+        return RequestEntries::Ignored;
     };
     if let [Value::Object(only)] = list.as_slice()
         && only.is_empty()
     {
-        return Sent::Reset;
+        return RequestEntries::Reset;
     }
     let mut entries: Vec<Entry> = Vec::with_capacity(list.len());
     for value in list {
-        let fits = |entry: &Entry| entry.manager.len() + entry.api_version.len() + entry.subresource.len() <= MAXIMUM_OWNER_BYTES;
-        let Some(entry) = Entry::parse(value).filter(fits) else { return Sent::Nothing };
-        let Some(mut set) = fields_v1::decode(&entry.fields) else { return Sent::Nothing };
-        // Two entries of one owner are one.
-        let twin = entries.iter().position(|other| other.same_owner(&entry));
-        if let Some(twin) = twin {
-            set.extend(&entries.remove(twin).set());
+        let fits = |entry: &Entry| entry.manager.len() + entry.api_version.len() + entry.subresource.len() <= MAX_OWNER_BYTES;
+        let Some(entry) = Entry::parse(value).filter(fits) else { return RequestEntries::Ignored };
+        let Some(mut set) = fields_v1::decode(&entry.fields) else { return RequestEntries::Ignored };
+        // Merge entries with the same owner.
+        let duplicate = entries.iter().position(|other| other.same_owner(&entry));
+        if let Some(duplicate) = duplicate {
+            set.extend(&entries.remove(duplicate).set());
         }
         entries.push(Entry { fields: fields_v1::encode(&set), ..entry });
     }
-    Sent::Entries(entries)
+    RequestEntries::Entries(entries)
 }
 
-/// The list as it is stored.
-pub(super) fn print(mut entries: Vec<Entry>) -> Value {
+/// Sorts, caps and serializes entries for storage.
+pub(super) fn serialize(mut entries: Vec<Entry>) -> Value {
     entries.retain(|entry| !entry.owns_nothing());
-    entries.sort_by(published_order);
-    fold(&mut entries);
-    Value::Array(entries.into_iter().map(Entry::print).collect())
+    entries.sort_by(compare_entries);
+    merge_oldest(&mut entries);
+    Value::Array(entries.into_iter().map(Entry::into_value).collect())
 }
 
-fn published_order(left: &Entry, right: &Entry) -> Ordering {
+fn compare_entries(left: &Entry, right: &Entry) -> Ordering {
     let key = |entry: &Entry| (entry.operation, entry.time.clone());
     let names = |entry: &Entry| (entry.manager.clone(), entry.api_version.clone(), entry.subresource.clone());
     key(left).cmp(&key(right)).then_with(|| names(left).cmp(&names(right)))
 }
 
-/// Folds the oldest updaters of each version into one entry. They are sorted by time, and the fold keeps the oldest time.
-fn fold(entries: &mut Vec<Entry>) {
+/// Merges the oldest `Update` entries of each version, keeping the oldest timestamp. `entries` must
+/// be sorted by time.
+fn merge_oldest(entries: &mut Vec<Entry>) {
     let updaters = entries.iter().filter(|entry| entry.operation == Operation::Update).count();
-    if updaters <= MAXIMUM_UPDATE_ENTRIES {
+    if updaters <= MAX_UPDATE_ENTRIES {
         return;
     }
-    let mut surplus = updaters - MAXIMUM_UPDATE_ENTRIES;
-    let mut kept: Vec<Entry> = Vec::with_capacity(entries.len());
+    let mut surplus = updaters - MAX_UPDATE_ENTRIES;
+    let mut retained: Vec<Entry> = Vec::with_capacity(entries.len());
     for entry in std::mem::take(entries) {
-        let first = kept.iter().position(|other| other.operation == Operation::Update && other.api_version == entry.api_version);
+        let first = retained.iter().position(|other| other.operation == Operation::Update && other.api_version == entry.api_version);
         match first {
             Some(first) if surplus > 0 && entry.operation == Operation::Update => {
                 surplus -= 1;
-                let bucket = &mut kept[first];
+                let bucket = &mut retained[first];
                 let mut set = bucket.set();
                 set.extend(&entry.set());
                 bucket.fields = fields_v1::encode(&set);
                 (bucket.manager, bucket.subresource) = (ANCIENT_CHANGES.into(), Text::default());
             }
-            _ => kept.push(entry),
+            _ => retained.push(entry),
         }
     }
-    *entries = kept;
+    *entries = retained;
 }

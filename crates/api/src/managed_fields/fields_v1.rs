@@ -1,24 +1,25 @@
-//! FieldsV1: how a set of paths is written. In: JSON such as `{"f:spec":{"f:parallelism":{}}}`. Out: the set, and back; and answers about a
-//! set in its written form, because most writes touch nothing of most entries. Never: a text for a set that differs from another text for
-//! it.
+//! Canonical FieldsV1 encoding of path sets, such as `{"f:spec":{"f:parallelism":{}}}`.
+//!
+//! `touches` and `covers` work on the encoded form, because most writes leave most entries
+//! unchanged.
 
 use piecework_json::{Map, Value};
 
 use super::path::PathElement;
 use super::set::{FieldSet, Node};
 
-/// The key that says that the path itself is a member, where there are others below it.
-pub(super) const ITSELF: &str = ".";
+/// Key that marks a path as a member when it also has children.
+pub(super) const SELF_KEY: &str = ".";
 
-/// None when it is no FieldsV1.
-pub(super) fn decode(written: &Value) -> Option<FieldSet> {
+/// Decodes a set. Returns `None` if the value is not valid FieldsV1.
+pub(super) fn decode(encoded: &Value) -> Option<FieldSet> {
     let mut set = FieldSet::default();
-    for (text, below) in written.as_object()? {
-        if text == ITSELF {
+    for (text, child) in encoded.as_object()? {
+        if text == SELF_KEY {
             continue;
         }
-        let below_set = decode(below)?;
-        set.attach(PathElement::parse(text)?, Node { member: is_member(below), below: below_set });
+        let child_set = decode(child)?;
+        set.attach(PathElement::parse(text)?, Node { member: is_member(child), children: child_set });
     }
     Some(set)
 }
@@ -26,32 +27,32 @@ pub(super) fn decode(written: &Value) -> Option<FieldSet> {
 pub(super) fn encode(set: &FieldSet) -> Value {
     let mut map = Map::new();
     for (element, node) in &set.nodes {
-        let mut below = encode(&node.below);
+        let mut child = encode(&node.children);
         if node.member
-            && !node.below.is_empty()
-            && let Value::Object(fields) = &mut below
+            && !node.children.is_empty()
+            && let Value::Object(fields) = &mut child
         {
-            fields.insert(ITSELF, Value::Object(Map::new()));
+            fields.insert(SELF_KEY, Value::Object(Map::new()));
         }
-        map.insert(element.text(), below);
+        map.insert(element.text(), child);
     }
     Value::Object(map)
 }
 
-fn is_member(written: &Value) -> bool {
-    written.as_object().is_some_and(|map| map.is_empty() || map.contains_key(ITSELF))
+fn is_member(encoded: &Value) -> bool {
+    encoded.as_object().is_some_and(|map| map.is_empty() || map.contains_key(SELF_KEY))
 }
 
-/// Whether the written set has a member of `set`.
-pub(super) fn touches(written: &Value, set: &FieldSet) -> bool {
+/// Returns true if the encoded set contains any member of `set`.
+pub(super) fn touches(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().any(|(element, node)| {
-        written.get(element.text()).is_some_and(|below| (node.member && is_member(below)) || touches(below, &node.below))
+        encoded.get(element.text()).is_some_and(|child| (node.member && is_member(child)) || touches(child, &node.children))
     })
 }
 
-/// Whether the written set has all members of `set`.
-pub(super) fn covers(written: &Value, set: &FieldSet) -> bool {
+/// Returns true if the encoded set contains every member of `set`.
+pub(super) fn covers(encoded: &Value, set: &FieldSet) -> bool {
     set.nodes.iter().all(|(element, node)| {
-        written.get(element.text()).is_some_and(|below| (!node.member || is_member(below)) && covers(below, &node.below))
+        encoded.get(element.text()).is_some_and(|child| (!node.member || is_member(child)) && covers(child, &node.children))
     })
 }

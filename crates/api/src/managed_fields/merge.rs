@@ -1,6 +1,7 @@
-//! An applied configuration over a live object. In: both, and their shape. Out: the live object with everything that the configuration
-//! says. Lists that are maps or sets keep items that only the live list has; those of the configuration have its order, and items that only
-//! the live list has stay before the items that they preceded. Never: a removal (that is `remove`).
+//! Merges an apply configuration into a live object. Pruning is done in `remove`.
+//!
+//! In associative lists and sets, applied items follow the configuration's order. Items only in the
+//! live list stay before the items they preceded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +12,13 @@ use super::shape::{self, Shape};
 
 pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: Shape) -> Value {
     match (shape, live, applied) {
-        (Shape::Struct(_) | Shape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => maps(live, applied, shape),
-        (Shape::ListMap { .. } | Shape::Set, Some(Value::Array(live)), Value::Array(applied)) => lists(live, applied, shape),
+        (Shape::Struct(_) | Shape::Map(_), Some(Value::Object(live)), Value::Object(applied)) => merge_maps(live, applied, shape),
+        (Shape::ListMap { .. } | Shape::Set, Some(Value::Array(live)), Value::Array(applied)) => merge_lists(live, applied, shape),
         _ => applied.clone(),
     }
 }
 
-fn maps(live: &Map, applied: &Map, shape: Shape) -> Value {
+fn merge_maps(live: &Map, applied: &Map, shape: Shape) -> Value {
     let mut merged = live.clone();
     for (name, value) in applied {
         let inner = shape.member(name).unwrap_or(Shape::Leaf);
@@ -27,14 +28,14 @@ fn maps(live: &Map, applied: &Map, shape: Shape) -> Value {
     Value::Object(merged)
 }
 
-fn lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
+fn merge_lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
     let identity = |item: &Value| match shape {
         Shape::ListMap { element, keys } => shape::item_key(element, keys, item),
         _ => PathElement::value(item),
     };
     let live: Vec<(PathElement, &Value)> = live.iter().map(|item| (identity(item), item)).collect();
     let applied: Vec<(PathElement, &Value)> = applied.iter().map(|item| (identity(item), item)).collect();
-    // Several items with one key are replaced: none of them is the one to merge into.
+    // Live items with duplicate keys are replaced, since there is no single merge target.
     let mut in_live: BTreeMap<&PathElement, Option<&Value>> = BTreeMap::new();
     for (key, value) in &live {
         in_live.entry(key).and_modify(|only| *only = None).or_insert(Some(*value));
@@ -45,11 +46,11 @@ fn lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
     let mut merged = Vec::with_capacity(live.len() + applied.len());
     for (key, item) in &applied {
         let is_shared = shared.peek() == Some(&key);
-        // Up to the place of this item, or for a new one up to the next item that both lists have.
-        while let Some((place, value)) = rest.peek() {
-            if !in_applied.contains(place) {
+        // Copy live-only items up to the next item that is in both lists.
+        while let Some((live_key, value)) = rest.peek() {
+            if !in_applied.contains(live_key) {
                 merged.push((*value).clone());
-            } else if shared.peek() == Some(&place) {
+            } else if shared.peek() == Some(&live_key) {
                 break;
             }
             rest.next();
@@ -57,7 +58,7 @@ fn lists(live: &[Value], applied: &[Value], shape: Shape) -> Value {
         merged.push(merge(in_live.get(key).copied().flatten(), item, shape.child(key)));
         if is_shared {
             shared.next();
-            if rest.peek().is_some_and(|(place, _)| place == key) {
+            if rest.peek().is_some_and(|(live_key, _)| live_key == key) {
                 rest.next();
             }
         }

@@ -1,12 +1,10 @@
-//! Who owns which field of an object: `metadata.managedFields` and server-side apply (spec/api.md 6.10).
+//! Field ownership: `metadata.managedFields` and server-side apply (spec/api.md 6.10).
 //!
-//! In: objects as decoded values, the name of a manager, the time as text. Out: merged objects and lists of owners, or conflicts as a
-//! Status.
-//! Never: a clock, I/O, a default filled in. An object whose list is empty is untracked: writes leave it so, and the first apply gives
-//! everything it holds to the manager `before-first-apply`.
+//! An object without entries is untracked. Updates leave it untracked, and the first apply assigns
+//! its existing fields to the manager `before-first-apply`.
 //!
-//! Values are walked by their [`shape::Shape`], which comes from the schema. Paths are kept in trees ([`set::FieldSet`]), written as
-//! FieldsV1.
+//! Values are traversed by their `Shape`, which comes from the schema. Paths are held in `FieldSet`
+//! trees and encoded as FieldsV1.
 
 mod apply;
 mod check;
@@ -35,109 +33,111 @@ use piecework_json::{Map, Value};
 use crate::kind::Kind;
 use crate::schema;
 use compare::compare;
-use entries::{Entry, Operation, Sent};
+use entries::{Entry, Operation, RequestEntries};
 use set::FieldSet;
 use shape::Shape;
 
-pub use apply::{Applied, apply, untyped};
+pub use apply::{ApplyResult, apply, typed_patch_error};
 pub use empty::drop_empty;
-pub use entries::MAXIMUM_UPDATE_ENTRIES;
+pub use entries::MAX_UPDATE_ENTRIES;
 
 const FIELD: &str = "managedFields";
 
-/// Metadata that nobody owns: identity, and what only the server sets.
+/// Identity and server-set metadata fields, which have no owner.
 const UNOWNED_METADATA: [&str; 8] =
     ["name", "namespace", "uid", "creationTimestamp", "resourceVersion", "generation", "managedFields", "selfLink"];
 
-/// Who writes.
+/// The field manager, subresource and time of a write.
 #[derive(Debug, Clone, Copy)]
 pub struct Author<'a> {
-    /// `fieldManager` of the request, or the beginning of its User-Agent.
+    /// The request's `fieldManager`, or the prefix of its User-Agent.
     pub manager: &'a str,
     /// `status`, or empty for the main resource.
     pub subresource: &'a str,
-    /// Now, as objects carry times.
+    /// The current time in RFC 3339.
     pub time: &'a str,
 }
 
-/// Whether ownership of a new object is recorded before anybody applies it. Not for what nobody applies and controllers write by the
-/// thousand: Events, Leases, and Pods that a controller made (docs/adr/0012).
-pub fn tracked_from_creation(kind: &Kind, object: &Value) -> bool {
+/// Returns true if ownership is recorded before the first apply. High-volume objects that are
+/// rarely applied are excluded: Events, Leases and controller-owned Pods (docs/adr/0012).
+pub fn is_tracked_on_create(kind: &Kind, object: &Value) -> bool {
     (kind.strategy.tracks_fields_on_create)(object)
 }
 
-/// A create: the author owns everything in the defaulted object. Called before the server adds fields of its own.
+/// Records the author as the owner of all fields of a new, defaulted object. Call this before
+/// adding server-set fields.
 pub fn create(kind: &Kind, object: &mut Value, author: &Author<'_>) {
-    if !tracked_from_creation(kind, object) {
+    if !is_tracked_on_create(kind, object) {
         return;
     }
-    let own = update_entry(kind, author, creation::fields(kind, object, author.subresource));
-    put(object, entries::print(vec![own]));
+    let author_entry = update_entry(kind, author, creation::fields(kind, object, author.subresource));
+    set_managed_fields(object, entries::serialize(vec![author_entry]));
 }
 
-/// An update: the author owns what differs between `old` and `new`, and nobody else does any more. `sent` is the list in the request, which
-/// may replace the stored one or ask to forget it. Sets the list of `new`.
-pub fn update(kind: &Kind, new: &mut Value, old: &Value, sent: Option<&Value>, author: &Author<'_>) {
+/// Sets the managed fields of `new`, making the author the sole owner of every changed field.
+///
+/// `requested` is the request's `managedFields`, which may replace or clear the stored list.
+pub fn update(kind: &Kind, new: &mut Value, old: &Value, requested: Option<&Value>, author: &Author<'_>) {
     let stored = old["metadata"].get(FIELD);
-    let sent = sent.filter(|sent| author.subresource.is_empty() && Some(*sent) != stored);
-    let sent = entries::sent(sent);
-    let untouched = matches!(sent, Sent::Nothing);
-    let nobody = || Value::Array(Vec::new());
-    if untouched && stored.is_none() {
-        return put(new, nobody());
+    let requested = requested.filter(|requested| author.subresource.is_empty() && Some(*requested) != stored);
+    let requested = entries::from_request(requested);
+    let keeps_stored = matches!(requested, RequestEntries::Ignored);
+    let empty_list = || Value::Array(Vec::new());
+    if keeps_stored && stored.is_none() {
+        return set_managed_fields(new, empty_list());
     }
-    let mut comparison = match root(kind) {
+    let mut comparison = match root_shape(kind) {
         Some(shape) => compare(old, new, shape),
-        None => return put(new, stored.cloned().unwrap_or_else(nobody)),
+        None => return set_managed_fields(new, stored.cloned().unwrap_or_else(empty_list)),
     };
     for set in [&mut comparison.added, &mut comparison.modified, &mut comparison.removed] {
         strip(kind, set, author.subresource);
     }
     let (changed, removed) = (comparison.changed(), comparison.removed);
-    if untouched && changed.is_empty() && removed.is_empty() {
-        return put(new, stored.cloned().unwrap_or_else(nobody));
+    if keeps_stored && changed.is_empty() && removed.is_empty() {
+        return set_managed_fields(new, stored.cloned().unwrap_or_else(empty_list));
     }
-    let mut list = match sent {
-        Sent::Nothing => entries::stored(old),
-        Sent::Reset => Vec::new(),
-        Sent::Entries(entries) => entries,
+    let mut list = match requested {
+        RequestEntries::Ignored => entries::from_object(old),
+        RequestEntries::Reset => Vec::new(),
+        RequestEntries::Entries(entries) => entries,
     };
     if !list.is_empty() {
-        hand_over(&mut list, update_entry(kind, author, Value::Object(Map::new())), &changed, &removed);
+        transfer_ownership(&mut list, update_entry(kind, author, Value::Object(Map::new())), &changed, &removed);
     }
-    put(new, entries::print(list));
+    set_managed_fields(new, entries::serialize(list));
 }
 
-/// A write that changes no owners: those of `old` stay.
+/// Copies the managed fields of `old` to `new`.
 pub fn keep(new: &mut Value, old: &Value) {
-    put(new, old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new())));
+    set_managed_fields(new, old["metadata"].get(FIELD).cloned().unwrap_or_else(|| Value::Array(Vec::new())));
 }
 
-/// Gives `changed` to one owner and takes it, and what was removed, from the others.
-fn hand_over(list: &mut Vec<Entry>, own: Entry, changed: &FieldSet, removed: &FieldSet) {
-    let place = match list.iter().position(|entry| entry.same_owner(&own)) {
-        Some(place) => place,
+/// Transfers `changed` to one owner and drops `removed` from all entries.
+fn transfer_ownership(list: &mut Vec<Entry>, author_entry: Entry, changed: &FieldSet, removed: &FieldSet) {
+    let author_index = match list.iter().position(|entry| entry.same_owner(&author_entry)) {
+        Some(author_index) => author_index,
         None => {
-            list.push(own.clone());
+            list.push(author_entry.clone());
             list.len() - 1
         }
     };
     for (index, entry) in list.iter_mut().enumerate() {
-        let is_own = index == place;
-        let loses = fields_v1::touches(&entry.fields, removed) || (!is_own && fields_v1::touches(&entry.fields, changed));
-        let gains = is_own && !fields_v1::covers(&entry.fields, changed);
+        let is_author = index == author_index;
+        let loses = fields_v1::touches(&entry.fields, removed) || (!is_author && fields_v1::touches(&entry.fields, changed));
+        let gains = is_author && !fields_v1::covers(&entry.fields, changed);
         if loses || gains {
             let mut set = entry.set();
             set.subtract(removed);
-            if is_own {
+            if is_author {
                 set.extend(changed);
             } else {
                 set.subtract(changed);
             }
             entry.fields = fields_v1::encode(&set);
         }
-        if is_own && !changed.is_empty() {
-            entry.time.clone_from(&own.time);
+        if is_author && !changed.is_empty() {
+            entry.time.clone_from(&author_entry.time);
         }
     }
 }
@@ -153,29 +153,29 @@ fn update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Entry {
     }
 }
 
-fn root(kind: &Kind) -> Option<Shape> {
+fn root_shape(kind: &Kind) -> Option<Shape> {
     schema::definition(kind.definition).map(Shape::Struct)
 }
 
-/// Takes out what nobody owns, and what a path cannot change.
+/// Removes unowned fields and those that the subresource cannot change.
 fn strip(kind: &Kind, set: &mut FieldSet, subresource: &str) {
     if set.is_empty() {
         return;
     }
-    set.cut(&["apiVersion"]);
-    set.cut(&["kind"]);
+    set.remove_subtree(&["apiVersion"]);
+    set.remove_subtree(&["kind"]);
     for field in UNOWNED_METADATA {
-        set.cut(&["metadata", field]);
+        set.remove_subtree(&["metadata", field]);
     }
     disown_metadata(set);
     if matches!(subresource, "status" | "approval") {
         set.nodes.retain(|element, _| matches!(element, path::PathElement::Field(name) if name == "metadata" || name == "status"));
     } else if kind.subresource("status").is_some() {
-        set.cut(&["status"]);
+        set.remove_subtree(&["status"]);
     }
 }
 
-/// `metadata` itself is no member of any set; what is in it may be.
+/// Removes `metadata` itself from the set, keeping its children.
 fn disown_metadata(set: &mut FieldSet) {
     let metadata = path::PathElement::field("metadata");
     if let Some(node) = set.nodes.get_mut(&metadata) {
@@ -186,8 +186,8 @@ fn disown_metadata(set: &mut FieldSet) {
     }
 }
 
-/// Sets the list; an empty one is left out.
-fn put(object: &mut Value, list: Value) {
+/// Sets `managedFields`, or removes it if the list is empty.
+fn set_managed_fields(object: &mut Value, list: Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if list.as_array().is_some_and(|list| !list.is_empty()) {
         metadata.insert(FIELD, list);

@@ -1,20 +1,20 @@
-//! One step of a path into an object. In: its text in FieldsV1 (`f:NAME`, `k:{KEYS}`, `v:VALUE`, `i:N`), or a name or a list item.
-//! Out: a value that compares, and both texts of it: that of FieldsV1 and that of messages. Never: two steps that mean the same and differ.
+//! Canonical field path elements and their FieldsV1 (`f:NAME`, `k:{KEYS}`, `v:VALUE`, `i:N`) and
+//! display forms.
 
 use std::fmt;
 
 use piecework_json::{Map, Text, Value};
 
-/// A step, ordered as in published documents: names, then items by key, items by value, items by place.
+/// One step of a field path. Variants are in FieldsV1 sort order.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PathElement {
     /// A field of an object, or a key of a map.
     Field(Text),
-    /// An item of a list that is a map: its key fields as a JSON object with sorted names.
+    /// An associative list item, identified by its key fields as a sorted JSON object.
     Key(String),
-    /// An item of a list that is a set: the value as JSON.
+    /// A set item, identified by its JSON value.
     Value(String),
-    /// An item by its place. Read and kept, never made here.
+    /// A list index. It is preserved when parsed but never generated.
     Index(u64),
 }
 
@@ -23,12 +23,12 @@ impl PathElement {
         PathElement::Field(name.into())
     }
 
-    /// The item of a set with that value.
+    /// Creates the element for a set item.
     pub(super) fn value(value: &Value) -> Self {
         PathElement::Value(value.to_string())
     }
 
-    /// The item of a list map with those key fields.
+    /// Creates the element for an associative list item.
     pub(super) fn key<'v>(fields: impl Iterator<Item = (&'v str, Value)>) -> Self {
         let mut fields: Vec<(&str, Value)> = fields.collect();
         fields.sort_by(|left, right| left.0.cmp(right.0));
@@ -36,7 +36,7 @@ impl PathElement {
         PathElement::Key(Value::Object(map).to_string())
     }
 
-    /// From the text of FieldsV1. None when it is none.
+    /// Parses a FieldsV1 key. Returns `None` if it is malformed.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
         match kind {
@@ -51,7 +51,7 @@ impl PathElement {
         }
     }
 
-    /// The text of FieldsV1.
+    /// Returns the FieldsV1 key.
     pub(super) fn text(&self) -> Text {
         match self {
             PathElement::Field(name) => field_text(name),
@@ -62,12 +62,12 @@ impl PathElement {
     }
 }
 
-/// A field in FieldsV1.
+/// Returns the FieldsV1 key for a field name.
 pub(super) fn field_text(name: &str) -> Text {
     Text::from_iter(["f:", name])
 }
 
-/// As messages about conflicts print it: `.image`, `[name="a"]`, `[containerPort=80,protocol="TCP"]`, `[="x"]`, `[0]`.
+/// Formats the element for conflict messages: `.image`, `[name="a"]`, `[="x"]` or `[0]`.
 impl fmt::Display for PathElement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

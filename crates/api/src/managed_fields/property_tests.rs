@@ -1,4 +1,4 @@
-//! Laws of server-side apply over arbitrary configurations.
+//! Property tests for server-side apply.
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Map, Value, json};
@@ -7,13 +7,14 @@ use proptest::prelude::*;
 use super::*;
 use crate::kinds;
 
-/// Pods with maps, sets, list maps and atomic parts, over a few names so that managers meet.
+/// Generates Pods with maps, sets, associative lists and atomic fields. Few names are used, so that
+/// managers overlap.
 fn configuration() -> impl Strategy<Value = Value> {
     let word = || prop::sample::select(vec!["a", "b", "c"]);
     let map = move || prop::collection::btree_map(word(), word(), 0..3);
     let finalizers = prop::collection::btree_set(word(), 0..3);
     let env = prop::collection::btree_map(word(), word(), 0..3);
-    // At least one: nobody owns a list without items, so nobody could take it away.
+    // At least one container: an empty list has no owner and would never be pruned.
     let containers = prop::collection::btree_map(word(), (env, prop::option::of(word()), prop::option::of(word())), 1..3);
     (map(), finalizers, containers, map(), prop::option::of(word())).prop_map(|(labels, finalizers, containers, selector, policy)| {
         let containers: Vec<Value> = containers
@@ -34,9 +35,9 @@ fn configuration() -> impl Strategy<Value = Value> {
             })
             .collect();
         let mut object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}, "spec": {"containers": containers}});
-        for (place, value) in [("labels", json!(labels)), ("finalizers", json!(finalizers))] {
+        for (field, value) in [("labels", json!(labels)), ("finalizers", json!(finalizers))] {
             if value != json!({}) && value != json!([]) {
-                object["metadata"][place] = value;
+                object["metadata"][field] = value;
             }
         }
         if !selector.is_empty() {
@@ -53,20 +54,20 @@ fn pod() -> &'static Kind {
     kinds::by_kind("v1", "Pod").unwrap()
 }
 
-fn step(live: Option<&Value>, manager: &str, config: &Value, force: bool) -> Option<Value> {
+fn try_apply(live: Option<&Value>, manager: &str, config: &Value, force: bool) -> Option<Value> {
     let author = Author { manager, subresource: "", time: "2026-11-25T09:00:00Z" };
     let applied = apply(pod(), live, config, &author, force).ok()?;
     let mut new = applied.object.clone();
-    applied.settle(&mut new, live, &author);
+    applied.write_managed_fields(&mut new, live, &author);
     Some(new)
 }
 
-/// Equal but for the order of items in lists that are maps or sets: two managers' items have no order of their own.
-fn unordered(value: &Value) -> Value {
+/// Sorts all lists, because the relative order of different managers' items is unspecified.
+fn sort_lists(value: &Value) -> Value {
     match value {
-        Value::Object(map) => Value::Object(map.iter().map(|(k, v)| (k.clone(), unordered(v))).collect::<Map>()),
+        Value::Object(map) => Value::Object(map.iter().map(|(k, v)| (k.clone(), sort_lists(v))).collect::<Map>()),
         Value::Array(list) => {
-            let mut list: Vec<Value> = list.iter().map(unordered).collect();
+            let mut list: Vec<Value> = list.iter().map(sort_lists).collect();
             list.sort_by_key(Value::to_string);
             Value::Array(list)
         }
@@ -75,58 +76,58 @@ fn unordered(value: &Value) -> Value {
 }
 
 fn contains(live: &Value, config: &Value) -> bool {
-    let shape = root(pod()).unwrap();
-    unordered(&merge::merge(Some(live), config, shape)) == unordered(live)
+    let shape = root_shape(pod()).unwrap();
+    sort_lists(&merge::merge(Some(live), config, shape)) == sort_lists(live)
 }
 
 proptest! {
     #[test]
-    fn applying_twice_is_applying_once(first in configuration(), second in configuration()) {
-        let live = step(None, "a", &first, false).unwrap();
-        let live = step(Some(&live), "b", &second, true).unwrap();
-        let again = step(Some(&live), "b", &second, false).unwrap();
-        prop_assert_eq!(&again, &live);
+    fn apply_is_idempotent(first in configuration(), second in configuration()) {
+        let live = try_apply(None, "a", &first, false).unwrap();
+        let live = try_apply(Some(&live), "b", &second, true).unwrap();
+        let reapplied = try_apply(Some(&live), "b", &second, false).unwrap();
+        prop_assert_eq!(&reapplied, &live);
         prop_assert!(contains(&live, &second), "everything that was applied is there");
     }
 
     #[test]
-    fn the_order_of_managers_without_conflict_does_not_matter(base in configuration(), one in configuration(), two in configuration()) {
-        let base = step(None, "base", &base, false).unwrap();
-        let one_two = step(Some(&base), "one", &one, false).and_then(|live| step(Some(&live), "two", &two, false));
-        let two_one = step(Some(&base), "two", &two, false).and_then(|live| step(Some(&live), "one", &one, false));
+    fn non_conflicting_applies_commute(base in configuration(), one in configuration(), two in configuration()) {
+        let base = try_apply(None, "base", &base, false).unwrap();
+        let one_two = try_apply(Some(&base), "one", &one, false).and_then(|live| try_apply(Some(&live), "two", &two, false));
+        let two_one = try_apply(Some(&base), "two", &two, false).and_then(|live| try_apply(Some(&live), "one", &one, false));
         match (one_two, two_one) {
-            (Some(one_two), Some(two_one)) => prop_assert_eq!(unordered(&one_two), unordered(&two_one)),
+            (Some(one_two), Some(two_one)) => prop_assert_eq!(sort_lists(&one_two), sort_lists(&two_one)),
             (None, None) => {}
             (one_two, two_one) => prop_assert!(false, "a conflict in one order only: {one_two:?} {two_one:?}"),
         }
     }
 
     #[test]
-    fn who_applies_nothing_any_more_leaves_what_others_applied(first in configuration(), second in configuration()) {
-        let alone = step(None, "a", &first, false).unwrap();
-        let both = step(Some(&alone), "b", &second, true).unwrap();
-        let nothing = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}});
-        let left = step(Some(&both), "a", &nothing, false).unwrap();
-        prop_assert!(contains(&left, &second), "{left}");
-        let managers = entries::stored(&left);
+    fn empty_apply_keeps_other_managers_fields(first in configuration(), second in configuration()) {
+        let alone = try_apply(None, "a", &first, false).unwrap();
+        let both = try_apply(Some(&alone), "b", &second, true).unwrap();
+        let empty_config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}});
+        let remaining = try_apply(Some(&both), "a", &empty_config, false).unwrap();
+        prop_assert!(contains(&remaining, &second), "{remaining}");
+        let managers = entries::from_object(&remaining);
         prop_assert!(managers.iter().all(|entry| entry.manager == "b"));
-        // And with the last owner everything goes.
-        let gone = step(Some(&left), "b", &nothing, false).unwrap();
-        prop_assert!(gone.get("spec").is_none() && gone["metadata"].get("labels").is_none(), "{gone}");
+        // Removing the last owner prunes everything.
+        let pruned = try_apply(Some(&remaining), "b", &empty_config, false).unwrap();
+        prop_assert!(pruned.get("spec").is_none() && pruned["metadata"].get("labels").is_none(), "{pruned}");
     }
 
     #[test]
-    fn after_any_update_every_changed_leaf_has_the_writer_as_its_only_owner(first in configuration(), second in configuration()) {
-        let live = step(None, "a", &first, false).unwrap();
+    fn updater_solely_owns_changed_fields(first in configuration(), second in configuration()) {
+        let live = try_apply(None, "a", &first, false).unwrap();
         let mut new = second;
         let author = Author { manager: "b", subresource: "", time: "2026-11-25T09:00:00Z" };
         update(pod(), &mut new, &live, None, &author);
-        let shape = root(pod()).unwrap();
+        let shape = root_shape(pod()).unwrap();
         let mut changed = compare(&live, &new, shape);
         for set in [&mut changed.added, &mut changed.modified, &mut changed.removed] {
             strip(pod(), set, "");
         }
-        for entry in entries::stored(&new) {
+        for entry in entries::from_object(&new) {
             if entry.manager == "b" {
                 prop_assert!(fields_v1::covers(&entry.fields, &changed.changed()));
             } else {

@@ -1,6 +1,7 @@
-//! What an object loses when its owners let go of it. In: the object and the paths that nobody wants any more. Out: the object without
-//! them. An optional map or list that becomes empty by this goes as well: servers do not keep those (see `decode`). Never: a part of
-//! something that is owned as a whole.
+//! Prunes fields that no manager owns any more.
+//!
+//! Optional maps and lists that become empty are removed too (see `decode`). Atomic values are
+//! never partially removed.
 
 use piecework_json::Value;
 
@@ -17,7 +18,7 @@ pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
                 if node.member {
                     return false;
                 }
-                remove(member, &node.below, shape.child(&element));
+                remove(member, &node.children, shape.child(&element));
                 !(is_empty(member) && shape.drops_empty(name))
             });
         }
@@ -25,7 +26,7 @@ pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: Shape) {
             let key = shape::item_key(element, keys, item);
             let Some(node) = unwanted.nodes.get(&key) else { return true };
             if !node.member {
-                remove(item, &node.below, shape.child(&key));
+                remove(item, &node.children, shape.child(&key));
             }
             !node.member
         }),

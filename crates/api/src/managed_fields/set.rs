@@ -1,32 +1,33 @@
-//! Sets of paths. In: paths, as trees. Out: union, difference and intersection. A path is a member by itself: that `spec.a` is one says
-//! nothing about
-//! `spec`. Never: a branch without a member.
+//! Sets of field paths, stored as tries.
+//!
+//! Membership of `spec.a` is independent of membership of `spec`. Every branch contains at least
+//! one member.
 
 use std::collections::BTreeMap;
 
 use super::path::PathElement;
 use super::shape::Shape;
 
-/// Paths that begin with the same step are kept together.
+/// A set of paths, grouped by their first element.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct FieldSet {
     pub(super) nodes: BTreeMap<PathElement, Node>,
 }
 
-/// What a set holds at one path and below it.
+/// The membership of one path and its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Node {
     pub(super) member: bool,
-    pub(super) below: FieldSet,
+    pub(super) children: FieldSet,
 }
 
 impl Node {
     pub(super) fn member() -> Self {
-        Node { member: true, below: FieldSet::default() }
+        Node { member: true, children: FieldSet::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.member && self.below.is_empty()
+        !self.member && self.children.is_empty()
     }
 }
 
@@ -35,17 +36,17 @@ impl FieldSet {
         self.nodes.is_empty()
     }
 
-    /// Puts what is below one step into the set.
+    /// Merges a subtree into the set under `element`.
     pub(super) fn attach(&mut self, element: PathElement, node: Node) {
         if node.is_empty() {
             return;
         }
-        let present = self.nodes.entry(element).or_default();
-        present.member |= node.member;
-        if present.below.is_empty() {
-            present.below = node.below;
+        let existing = self.nodes.entry(element).or_default();
+        existing.member |= node.member;
+        if existing.children.is_empty() {
+            existing.children = node.children;
         } else {
-            present.below.extend(&node.below);
+            existing.children.extend(&node.children);
         }
     }
 
@@ -53,9 +54,9 @@ impl FieldSet {
     pub(super) fn extend(&mut self, other: &FieldSet) {
         for (element, node) in &other.nodes {
             match self.nodes.get_mut(element) {
-                Some(present) => {
-                    present.member |= node.member;
-                    present.below.extend(&node.below);
+                Some(existing) => {
+                    existing.member |= node.member;
+                    existing.children.extend(&node.children);
                 }
                 None => {
                     self.nodes.insert(element.clone(), node.clone());
@@ -64,13 +65,13 @@ impl FieldSet {
         }
     }
 
-    /// Takes the paths of another set out.
+    /// Removes all paths of another set.
     pub(super) fn subtract(&mut self, other: &FieldSet) {
         for (element, node) in &other.nodes {
-            let Some(present) = self.nodes.get_mut(element) else { continue };
-            present.member &= !node.member;
-            present.below.subtract(&node.below);
-            if present.is_empty() {
+            let Some(existing) = self.nodes.get_mut(element) else { continue };
+            existing.member &= !node.member;
+            existing.children.subtract(&node.children);
+            if existing.is_empty() {
                 self.nodes.remove(element);
             }
         }
@@ -79,49 +80,50 @@ impl FieldSet {
     pub(super) fn intersection(&self, other: &FieldSet) -> FieldSet {
         let mut both = FieldSet::default();
         for (element, node) in &self.nodes {
-            if let Some(theirs) = other.nodes.get(element) {
-                let node = Node { member: node.member && theirs.member, below: node.below.intersection(&theirs.below) };
+            if let Some(other_node) = other.nodes.get(element) {
+                let node = Node { member: node.member && other_node.member, children: node.children.intersection(&other_node.children) };
                 both.attach(element.clone(), node);
             }
         }
         both
     }
 
-    /// Takes a path and everything below it out.
-    pub(super) fn cut(&mut self, path: &[&str]) {
+    /// Removes a path and its descendants.
+    pub(super) fn remove_subtree(&mut self, path: &[&str]) {
         let [first, rest @ ..] = path else { return };
         let element = PathElement::field(first);
         if rest.is_empty() {
             self.nodes.remove(&element);
         } else if let Some(node) = self.nodes.get_mut(&element) {
-            node.below.cut(rest);
+            node.children.remove_subtree(rest);
             if node.is_empty() {
                 self.nodes.remove(&element);
             }
         }
     }
 
-    /// The same set, in which a declared field that has members below it is a member too: with the last of them the field itself goes.
+    /// Returns a copy in which struct fields with members below them are members too, so they are
+    /// pruned with their last child.
     pub(super) fn with_named_parents(&self, shape: Shape) -> FieldSet {
         let nodes = self.nodes.iter().map(|(element, node)| {
             let inner = shape.child(element);
-            let named =
+            let is_declared =
                 matches!((element, shape), (PathElement::Field(name), Shape::Struct(definition)) if definition.field(name).is_some());
-            let member = node.member || (named && !node.below.is_empty());
-            (element.clone(), Node { member, below: node.below.with_named_parents(inner) })
+            let member = node.member || (is_declared && !node.children.is_empty());
+            (element.clone(), Node { member, children: node.children.with_named_parents(inner) })
         });
         FieldSet { nodes: nodes.collect() }
     }
 
-    /// The members in order, as messages print them.
+    /// Returns the members in order, formatted for messages.
     pub(super) fn paths(&self) -> Vec<String> {
         fn walk(set: &FieldSet, prefix: &str, paths: &mut Vec<String>) {
             for (element, node) in &set.nodes {
-                let path = format!("{prefix}{}", crate::status::shortened(&element.to_string()));
+                let path = format!("{prefix}{}", crate::status::abbreviate(&element.to_string()));
                 if node.member {
                     paths.push(path.clone());
                 }
-                walk(&node.below, &path, paths);
+                walk(&node.children, &path, paths);
             }
         }
         let mut paths = Vec::new();

@@ -1,5 +1,5 @@
-//! How server-side apply sees a value: what is owned as a whole and what by its parts (spec/api.md 6.9, last column).
-//! In: fields and types of the schema. Out: one of five shapes, and the path element of a list's item. Never: a look at who owns what.
+//! Derives from the schema whether a value is owned atomically or granularly (spec/api.md 6.9, last
+//! column).
 
 use piecework_json::Value;
 
@@ -14,14 +14,13 @@ pub(super) enum Shape {
     Struct(&'static Definition),
     /// A map whose entries are owned one by one.
     Map(&'static Type),
-    /// A list whose items are told apart by key fields.
+    /// A list whose items are identified by key fields.
     ListMap { element: &'static Type, keys: &'static [String] },
-    /// A list whose items are told apart by their value.
+    /// A list whose items are identified by value.
     Set,
 }
 
-/// Key fields that may be left out, with the value that they then have: (definition, field, value). The published schema declares exactly
-/// these.
+/// Defaults of optional key fields as `(definition, field, value)`, matching the published schema.
 const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
     ("io.k8s.api.core.v1.ContainerPort", "protocol", "TCP"),
     ("io.k8s.api.core.v1.ServicePort", "protocol", "TCP"),
@@ -29,18 +28,18 @@ const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
 ];
 
 impl Shape {
-    pub(super) fn of_field(field: &'static Field) -> Self {
+    pub(super) fn from_field(field: &'static Field) -> Self {
         if field.atomic_map {
             return Shape::Leaf;
         }
         match (&field.field_type, &field.list_type) {
             (Type::List(element), ListType::Map(keys)) => Shape::ListMap { element, keys },
             (Type::List(_), ListType::Set) => Shape::Set,
-            (other, _) => Shape::of_type(other),
+            (other, _) => Shape::from_type(other),
         }
     }
 
-    pub(super) fn of_type(value_type: &'static Type) -> Self {
+    pub(super) fn from_type(value_type: &'static Type) -> Self {
         match value_type {
             Type::Object(id) if !id.get().atomic => Shape::Struct(id.get()),
             Type::Map(element) => Shape::Map(element),
@@ -48,32 +47,32 @@ impl Shape {
         }
     }
 
-    /// The shape of what lies one step below.
+    /// Returns the shape of the child at `element`.
     pub(super) fn child(self, element: &PathElement) -> Shape {
         match (self, element) {
             (Shape::Struct(_) | Shape::Map(_), PathElement::Field(name)) => self.member(name).unwrap_or(Shape::Leaf),
-            (Shape::ListMap { element, .. }, PathElement::Key(_)) => Shape::of_type(element),
+            (Shape::ListMap { element, .. }, PathElement::Key(_)) => Shape::from_type(element),
             _ => Shape::Leaf,
         }
     }
 
-    /// Whether a field is left out when it is an empty list or map.
+    /// Returns true if the field is omitted when it is an empty list or map.
     pub(super) fn drops_empty(self, name: &str) -> bool {
         let Shape::Struct(definition) = self else { return false };
         definition.field(name).is_some_and(|field| !field.required && matches!(field.field_type, Type::List(_) | Type::Map(_)))
     }
 
-    /// The shape of a field or map entry; None where the schema has no such field.
+    /// Returns the shape of a field or map entry, or `None` if the schema has no such field.
     pub(super) fn member(self, name: &str) -> Option<Shape> {
         match self {
-            Shape::Struct(definition) => definition.field(name).map(Shape::of_field),
-            Shape::Map(element) => Some(Shape::of_type(element)),
+            Shape::Struct(definition) => definition.field(name).map(Shape::from_field),
+            Shape::Map(element) => Some(Shape::from_type(element)),
             _ => None,
         }
     }
 }
 
-/// The key field's value in an item, or its default; None when the item lacks it.
+/// Returns an item's key field or its default, or `None` if it has neither.
 pub(super) fn key_value(element: &'static Type, item: &Value, key: &str) -> Option<Value> {
     if let Some(value) = item.get(key).filter(|value| !value.is_null()) {
         return Some(value.clone());
@@ -83,7 +82,8 @@ pub(super) fn key_value(element: &'static Type, item: &Value, key: &str) -> Opti
     default.map(|(.., value)| Value::from(*value))
 }
 
-/// What tells an item of a list map from the others. A key field that is missing counts as null.
+/// Returns the path element that identifies an associative list item. Missing key fields count as
+/// null.
 pub(super) fn item_key(element: &'static Type, keys: &'static [String], item: &Value) -> PathElement {
     PathElement::key(keys.iter().map(|key| (key.as_str(), key_value(element, item, key).unwrap_or_default())))
 }

@@ -1,4 +1,4 @@
-//! Server-side apply as tables of cases (spec/api.md 6.9, 6.10), and ownership after other writes.
+//! Tests for server-side apply and field ownership (spec/api.md 6.9, 6.10).
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Value, json};
@@ -18,13 +18,13 @@ fn author(manager: &str) -> Author<'_> {
     Author { manager, subresource: "", time: TIME }
 }
 
-/// Owners with the paths of each.
+/// Owners and their paths.
 type Owners<'t> = Vec<(&'t str, Vec<&'t str>)>;
 
-/// A configuration of that kind.
-pub(super) fn config(kind: &Kind, rest: &Value) -> Value {
+/// Builds a configuration of the given kind.
+pub(super) fn config(kind: &Kind, content: &Value) -> Value {
     let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": {"name": "x"}});
-    for (name, value) in rest.as_object().unwrap() {
+    for (name, value) in content.as_object().unwrap() {
         if name == "metadata" {
             for (name, value) in value.as_object().unwrap() {
                 object["metadata"][name] = value.clone();
@@ -36,19 +36,19 @@ pub(super) fn config(kind: &Kind, rest: &Value) -> Value {
     object
 }
 
-pub(super) fn applied(kind: &Kind, live: Option<&Value>, manager: &str, rest: &Value, force: bool) -> Result<Value, Status> {
-    let applied = apply(kind, live, &config(kind, rest), &author(manager), force)?;
+pub(super) fn apply_as(kind: &Kind, live: Option<&Value>, manager: &str, content: &Value, force: bool) -> Result<Value, Status> {
+    let applied = apply(kind, live, &config(kind, content), &author(manager), force)?;
     let mut new = applied.object.clone();
     defaults::apply(kind, &mut new);
-    applied.settle(&mut new, live, &author(manager));
+    applied.write_managed_fields(&mut new, live, &author(manager));
     Ok(new)
 }
 
 use crate::status::Status;
 
-/// The owners of an object: "manager/operation" with the paths.
+/// Returns each owner as `manager/operation` with its paths.
 fn owners(object: &Value) -> Vec<(String, Vec<String>)> {
-    entries::stored(object)
+    entries::from_object(object)
         .iter()
         .map(|entry| {
             let subresource = if entry.subresource.is_empty() { String::new() } else { format!("/{}", entry.subresource) };
@@ -65,8 +65,9 @@ fn template(containers: &Value) -> Value {
     json!({"spec": {"template": {"spec": {"containers": containers}}}})
 }
 
-/// Who applies what, in turn; the last value is the expected object without metadata.name and owners.
-struct Story {
+/// A sequence of `(manager, configuration)` applies and the expected object, without its name and
+/// managed fields.
+struct MergeCase {
     name: &'static str,
     kind: &'static str,
     steps: Vec<(&'static str, Value)>,
@@ -75,48 +76,48 @@ struct Story {
 
 #[test]
 #[allow(clippy::too_many_lines)]
-fn table_of_merges() {
+fn merges_configurations() {
     let env = |list: Value| json!({"spec": {"containers": [{"name": "a", "env": list}]}});
     let ports = |list: Value| json!({"spec": {"containers": [{"name": "a", "ports": list}]}});
-    let stories = vec![
-        Story {
-            name: "entries of a map belong to whoever applied them",
+    let cases = vec![
+        MergeCase {
+            name: "map entries are owned individually",
             kind: "ConfigMap",
             steps: vec![("a", json!({"data": {"x": "1"}})), ("b", json!({"data": {"y": "2"}}))],
             expected: json!({"data": {"x": "1", "y": "2"}}),
         },
-        Story {
-            name: "what a manager stops applying goes",
+        MergeCase {
+            name: "a field that is no longer applied is pruned",
             kind: "ConfigMap",
             steps: vec![("a", json!({"data": {"x": "1", "y": "2"}})), ("a", json!({"data": {"y": "2"}}))],
             expected: json!({"data": {"y": "2"}}),
         },
-        Story {
-            name: "with its last entry the map goes",
+        MergeCase {
+            name: "a map is pruned with its last entry",
             kind: "ConfigMap",
             steps: vec![("a", json!({"data": {"x": "1"}})), ("a", json!({}))],
             expected: json!({}),
         },
-        Story {
-            name: "what two applied stays until both stop",
+        MergeCase {
+            name: "a shared field stays while it has an owner",
             kind: "ConfigMap",
             steps: vec![("a", json!({"data": {"x": "1"}})), ("b", json!({"data": {"x": "1"}})), ("a", json!({}))],
             expected: json!({"data": {"x": "1"}}),
         },
-        Story {
-            name: "and then goes",
+        MergeCase {
+            name: "a shared field is pruned when both owners drop it",
             kind: "ConfigMap",
             steps: vec![("a", json!({"data": {"x": "1"}})), ("b", json!({"data": {"x": "1"}})), ("a", json!({})), ("b", json!({}))],
             expected: json!({}),
         },
-        Story {
+        MergeCase {
             name: "labels merge",
             kind: "ConfigMap",
             steps: vec![("a", json!({"metadata": {"labels": {"l": "1"}}})), ("b", json!({"metadata": {"labels": {"m": "2"}}}))],
             expected: json!({"metadata": {"labels": {"l": "1", "m": "2"}}}),
         },
-        Story {
-            name: "finalizers are a set: the union, the applier's in its order",
+        MergeCase {
+            name: "finalizers merge as a set, in the applier's order",
             kind: "ConfigMap",
             steps: vec![
                 ("a", json!({"metadata": {"finalizers": ["a/1", "a/2"]}})),
@@ -124,8 +125,8 @@ fn table_of_merges() {
             ],
             expected: json!({"metadata": {"finalizers": ["b/1", "a/1", "a/2"]}}),
         },
-        Story {
-            name: "an item of a set goes with its last owner",
+        MergeCase {
+            name: "a set item is pruned when its last owner drops it",
             kind: "ConfigMap",
             steps: vec![
                 ("a", json!({"metadata": {"finalizers": ["a/1", "a/2"]}})),
@@ -134,14 +135,14 @@ fn table_of_merges() {
             ],
             expected: json!({"metadata": {"finalizers": ["a/2"]}}),
         },
-        Story {
-            name: "items of a list map are told apart by their key",
+        MergeCase {
+            name: "list map items are matched by key",
             kind: "Pod",
             steps: vec![("a", env(json!([{"name": "X", "value": "1"}]))), ("b", env(json!([{"name": "Y", "value": "2"}])))],
             expected: env(json!([{"name": "X", "value": "1"}, {"name": "Y", "value": "2"}])),
         },
-        Story {
-            name: "two key fields, one of them by default",
+        MergeCase {
+            name: "two key fields, one of them defaulted",
             kind: "Pod",
             steps: vec![
                 ("a", ports(json!([{"containerPort": 53}]))),
@@ -149,8 +150,8 @@ fn table_of_merges() {
             ],
             expected: ports(json!([{"containerPort": 53, "protocol": "TCP", "name": "dns"}, {"containerPort": 53, "protocol": "UDP"}])),
         },
-        Story {
-            name: "an item goes when its applier drops it, another's stays",
+        MergeCase {
+            name: "pruning an item keeps other managers' items",
             kind: "Pod",
             steps: vec![
                 ("a", env(json!([{"name": "X", "value": "1"}]))),
@@ -159,8 +160,8 @@ fn table_of_merges() {
             ],
             expected: env(json!([{"name": "Y", "value": "2"}])),
         },
-        Story {
-            name: "a field of an item goes, the item stays",
+        MergeCase {
+            name: "pruning a field keeps its item",
             kind: "Pod",
             steps: vec![
                 ("a", json!({"spec": {"containers": [{"name": "a", "image": "i", "workingDir": "/w"}]}})),
@@ -168,7 +169,7 @@ fn table_of_merges() {
             ],
             expected: json!({"spec": {"containers": [container("a", "i")]}}),
         },
-        Story {
+        MergeCase {
             name: "an atomic list is replaced by its only owner",
             kind: "Pod",
             steps: vec![
@@ -177,7 +178,7 @@ fn table_of_merges() {
             ],
             expected: json!({"spec": {"containers": [{"name": "a", "args": ["3"]}]}}),
         },
-        Story {
+        MergeCase {
             name: "an atomic map is replaced by its only owner",
             kind: "Pod",
             steps: vec![
@@ -186,8 +187,8 @@ fn table_of_merges() {
             ],
             expected: json!({"spec": {"nodeSelector": {"z": "3"}, "containers": []}}),
         },
-        Story {
-            name: "an object goes with the last field that somebody owns in it",
+        MergeCase {
+            name: "an object is pruned with its last owned field",
             kind: "Pod",
             steps: vec![
                 ("a", json!({"spec": {"affinity": {"nodeAffinity": {}}, "containers": [container("a", "i")]}})),
@@ -196,28 +197,29 @@ fn table_of_merges() {
             expected: json!({"spec": {"containers": [container("a", "i")]}}),
         },
     ];
-    for story in stories {
-        let kind = kind(story.kind);
+    for case in cases {
+        let kind = kind(case.kind);
         let mut live: Option<Value> = None;
-        for (manager, rest) in &story.steps {
-            let applied = apply(kind, live.as_ref(), &config(kind, rest), &author(manager), false);
-            let applied = applied.unwrap_or_else(|status| panic!("{}: {}", story.name, status.message));
+        for (manager, content) in &case.steps {
+            let applied = apply(kind, live.as_ref(), &config(kind, content), &author(manager), false);
+            let applied = applied.unwrap_or_else(|status| panic!("{}: {}", case.name, status.message));
             let mut new = applied.object.clone();
-            applied.settle(&mut new, live.as_ref(), &author(manager));
+            applied.write_managed_fields(&mut new, live.as_ref(), &author(manager));
             live = Some(new);
         }
         let mut live = live.unwrap();
         live["metadata"].as_object_mut().unwrap().remove(FIELD);
-        assert_eq!(live, config(kind, &story.expected), "{}", story.name);
+        assert_eq!(live, config(kind, &case.expected), "{}", case.name);
     }
 }
 
 #[test]
-fn the_order_of_merged_lists() {
+fn orders_merged_lists() {
     let list = |names: &str| Value::Array(names.chars().map(|c| json!({"name": c.to_string()})).collect());
     let pod = |names: &str| json!({"spec": {"containers": list(names)}});
-    let shape = root(kind("Pod")).unwrap();
-    // live, applied, merged: the applied items in their order, the others where they were.
+    let shape = root_shape(kind("Pod")).unwrap();
+    // (live, applied, merged). Applied items follow the applied order; the rest keep their
+    // position.
     let cases = [
         ("ab", "c", "abc"),
         ("ab", "bc", "abc"),
@@ -239,8 +241,8 @@ fn the_order_of_merged_lists() {
 #[test]
 fn conflicts_name_the_manager_and_the_path() {
     let job = kind("Job");
-    let live = applied(job, None, "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).unwrap();
-    let status = applied(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), false).unwrap_err();
+    let live = apply_as(job, None, "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).unwrap();
+    let status = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), false).unwrap_err();
     assert_eq!((status.code, status.reason.as_str()), (409, "Conflict"));
     assert_eq!(status.message, "Apply failed with 1 conflict: conflict with \"a\": .spec.parallelism");
     let causes = status.details.unwrap().causes;
@@ -248,31 +250,31 @@ fn conflicts_name_the_manager_and_the_path() {
         (causes[0].reason.as_str(), causes[0].message.as_str(), causes[0].field.as_str()),
         ("FieldManagerConflict", "conflict with \"a\"", ".spec.parallelism")
     );
-    let status = applied(job, Some(&live), "b", &json!({"spec": {"parallelism": 5, "backoffLimit": 3}}), false).unwrap_err();
+    let status = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5, "backoffLimit": 3}}), false).unwrap_err();
     assert_eq!(status.message, "Apply failed with 2 conflicts: conflicts with \"a\":\n- .spec.backoffLimit\n- .spec.parallelism");
 
     // Force takes the field over; the old owner then has a conflict.
-    let live = applied(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), true).unwrap();
+    let live = apply_as(job, Some(&live), "b", &json!({"spec": {"parallelism": 5}}), true).unwrap();
     assert_eq!(live["spec"]["parallelism"], 5);
     assert_eq!(
         owners(&live),
         [("a/Apply".to_owned(), vec![".spec.backoffLimit".to_owned()]), ("b/Apply".to_owned(), vec![".spec.parallelism".to_owned()])]
     );
-    assert!(applied(job, Some(&live), "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).is_err());
+    assert!(apply_as(job, Some(&live), "a", &json!({"spec": {"parallelism": 1, "backoffLimit": 2}}), false).is_err());
     // Equal values are shared.
-    let live = applied(job, Some(&live), "a", &json!({"spec": {"parallelism": 5, "backoffLimit": 2}}), false).unwrap();
+    let live = apply_as(job, Some(&live), "a", &json!({"spec": {"parallelism": 5, "backoffLimit": 2}}), false).unwrap();
     assert_eq!(owners(&live)[0].1, [".spec.backoffLimit", ".spec.parallelism"]);
 }
 
 #[test]
-fn paths_as_conflicts_print_them() {
+fn formats_conflict_paths() {
     let pod = kind("Pod");
-    let rest = |image: &str, name: &str| {
+    let content = |image: &str, name: &str| {
         json!({"metadata": {"annotations": {"example.com/a": image}, "finalizers": ["a/b"]}, "spec": {
             "containers": [{"name": "m", "image": image, "ports": [{"containerPort": 80, "protocol": "UDP", "name": name}]}], "nodeSelector": {"a": image}}})
     };
-    let live = applied(pod, None, "a", &rest("one", "n"), false).unwrap();
-    let status = applied(pod, Some(&live), "b", &rest("two", "o"), false).unwrap_err();
+    let live = apply_as(pod, None, "a", &content("one", "n"), false).unwrap();
+    let status = apply_as(pod, Some(&live), "b", &content("two", "o"), false).unwrap_err();
     let paths: Vec<String> = status.details.unwrap().causes.into_iter().map(|cause| cause.field).collect();
     assert_eq!(
         paths,
@@ -286,7 +288,7 @@ fn paths_as_conflicts_print_them() {
 }
 
 #[test]
-fn the_written_form_of_a_creation_and_of_an_apply() {
+fn encodes_fields_for_create_and_apply() {
     let job = kind("Job");
     let mut object = config(
         job,
@@ -301,11 +303,11 @@ fn the_written_form_of_a_creation_and_of_an_apply() {
             "f:containers": {"k:{\"name\":\"pi\"}": {".": {}, "f:command": {}, "f:image": {}, "f:name": {}, "f:resources": {".": {}, "f:limits": {".": {}, "f:cpu": {}}}}},
             "f:restartPolicy": {}}}}}}]);
     assert_eq!(object["metadata"]["managedFields"], expected);
-    assert_eq!(object["metadata"]["managedFields"].to_string(), expected.to_string(), "also the order");
+    assert_eq!(object["metadata"]["managedFields"].to_string(), expected.to_string(), "key order must match");
 
     let applied = apply(job, None, &configured, &author("me"), false).unwrap();
     let mut object = applied.object.clone();
-    applied.settle(&mut object, None, &author("me"));
+    applied.write_managed_fields(&mut object, None, &author("me"));
     assert_eq!(
         object["metadata"]["managedFields"][0]["fieldsV1"],
         json!({
@@ -319,7 +321,7 @@ fn the_written_form_of_a_creation_and_of_an_apply() {
 }
 
 #[test]
-fn updates_move_what_they_change() {
+fn update_takes_ownership_of_changed_fields() {
     let job = kind("Job");
     let mut live = config(job, &json!({"metadata": {"uid": "U"}, "spec": {"parallelism": 1, "backoffLimit": 2, "suspend": true}}));
     create(job, &mut live, &author("kubectl"));
@@ -337,14 +339,14 @@ fn updates_move_what_they_change() {
             ("other/Update".to_owned(), vec![".spec.completions".to_owned(), ".spec.parallelism".to_owned()])
         ]
     );
-    // The same write by the owner itself: one entry, a new time.
+    // The same write by the existing owner keeps one entry and updates its time.
     update(job, &mut new, &live, None, &Author { time: LATER, ..author("kubectl") });
     assert_eq!(
         owners(&new),
         [("kubectl/Update".to_owned(), vec![".spec.backoffLimit".into(), ".spec.completions".into(), ".spec.parallelism".into()])]
     );
     assert_eq!(new["metadata"]["managedFields"][0]["time"], LATER);
-    // A write of nothing.
+    // A no-op write.
     let mut same = new.clone();
     update(job, &mut same, &new, None, &author("other"));
     assert_eq!(same, new);
@@ -375,7 +377,7 @@ fn status_is_owned_through_its_subresource_only() {
         )
     );
     // An apply of the main resource neither owns status nor conflicts about it.
-    let live = applied(job, Some(&new), "me", &json!({"spec": {"parallelism": 1}, "status": {"active": 99}}), false).unwrap();
+    let live = apply_as(job, Some(&new), "me", &json!({"spec": {"parallelism": 1}, "status": {"active": 99}}), false).unwrap();
     assert_eq!(live["status"]["active"], 1);
     // An apply of the status does.
     let status = Author { manager: "me", subresource: "status", time: LATER };
@@ -411,11 +413,11 @@ fn requests_may_replace_or_reset_the_owners() {
     for (sent, expected) in cases {
         let mut new = live.clone();
         update(map, &mut new, &live, Some(&sent), &author("c"));
-        let found = owners(&new);
-        let found: Owners = found.iter().map(|(o, p)| (o.as_str(), p.iter().map(String::as_str).collect())).collect();
-        assert_eq!(found, expected, "{sent}");
+        let actual = owners(&new);
+        let actual: Owners = actual.iter().map(|(o, p)| (o.as_str(), p.iter().map(String::as_str).collect())).collect();
+        assert_eq!(actual, expected, "{sent}");
     }
-    // Untracked objects stay so until somebody applies them.
+    // Untracked objects stay untracked until the first apply.
     let mut reset = live.clone();
     update(map, &mut reset, &live, Some(&json!([{}])), &author("c"));
     assert!(reset["metadata"].get(FIELD).is_none());
@@ -423,27 +425,27 @@ fn requests_may_replace_or_reset_the_owners() {
     new["data"]["y"] = json!("2");
     update(map, &mut new, &reset, None, &author("c"));
     assert!(new["metadata"].get(FIELD).is_none());
-    let status = applied(map, Some(&new), "d", &json!({"data": {"y": "3"}}), false).unwrap_err();
+    let status = apply_as(map, Some(&new), "d", &json!({"data": {"y": "3"}}), false).unwrap_err();
     assert_eq!(status.message, "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.y");
-    let taken = applied(map, Some(&new), "d", &json!({"data": {"y": "3"}}), true).unwrap();
-    assert_eq!(owners(&taken)[0], ("d/Apply".to_owned(), vec![".data.y".to_owned()]));
-    assert_eq!(owners(&taken)[1], ("before-first-apply/Update".to_owned(), vec![".data".to_owned(), ".data.x".to_owned()]));
+    let forced = apply_as(map, Some(&new), "d", &json!({"data": {"y": "3"}}), true).unwrap();
+    assert_eq!(owners(&forced)[0], ("d/Apply".to_owned(), vec![".data.y".to_owned()]));
+    assert_eq!(owners(&forced)[1], ("before-first-apply/Update".to_owned(), vec![".data".to_owned(), ".data.x".to_owned()]));
 }
 
 #[test]
-fn applying_the_same_again_is_no_change() {
+fn repeated_apply_is_noop() {
     let job = kind("Job");
-    let rest = template(&json!([container("a", "i")]));
-    let live = applied(job, None, "me", &rest, false).unwrap();
-    let again = apply(job, Some(&live), &config(job, &rest), &Author { time: LATER, ..author("me") }, false).unwrap();
-    let mut new = again.object.clone();
+    let content = template(&json!([container("a", "i")]));
+    let live = apply_as(job, None, "me", &content, false).unwrap();
+    let reapplied = apply(job, Some(&live), &config(job, &content), &Author { time: LATER, ..author("me") }, false).unwrap();
+    let mut new = reapplied.object.clone();
     defaults::apply(job, &mut new);
-    again.settle(&mut new, Some(&live), &Author { time: LATER, ..author("me") });
+    reapplied.write_managed_fields(&mut new, Some(&live), &Author { time: LATER, ..author("me") });
     assert_eq!(new, live);
-    // A shared owner without a change of values is a change of owners.
-    let other = apply(job, Some(&live), &config(job, &rest), &Author { time: LATER, ..author("other") }, false).unwrap();
+    // A second manager applying the same values still changes ownership.
+    let other = apply(job, Some(&live), &config(job, &content), &Author { time: LATER, ..author("other") }, false).unwrap();
     let mut new = live.clone();
-    other.settle(&mut new, Some(&live), &Author { time: LATER, ..author("other") });
+    other.write_managed_fields(&mut new, Some(&live), &Author { time: LATER, ..author("other") });
     assert_eq!(new["metadata"][FIELD][1]["time"], LATER);
     assert_eq!(new["metadata"][FIELD][0], live["metadata"][FIELD][0]);
 }
@@ -463,11 +465,11 @@ fn kubectl_migrates_from_client_side_apply() {
         live
     };
     let config = json!({"spec": {"parallelism": 4}});
-    assert!(applied(job, Some(&live(1)), "someone", &config, false).is_err(), "only kubectl migrates");
-    assert!(applied(job, Some(&live(2)), "kubectl", &config, false).is_err(), "the live value is not the one that was applied");
-    let migrated = applied(job, Some(&live(1)), "kubectl", &config, false).unwrap();
+    assert!(apply_as(job, Some(&live(1)), "someone", &config, false).is_err(), "only kubectl migrates");
+    assert!(apply_as(job, Some(&live(2)), "kubectl", &config, false).is_err(), "the live value is not the one that was applied");
+    let migrated = apply_as(job, Some(&live(1)), "kubectl", &config, false).unwrap();
     assert_eq!(migrated["spec"]["parallelism"], 4);
-    let status = applied(job, Some(&live(1)), "kubectl", &json!({"spec": {"parallelism": 4, "backoffLimit": 1}}), false).unwrap_err();
+    let status = apply_as(job, Some(&live(1)), "kubectl", &json!({"spec": {"parallelism": 4, "backoffLimit": 1}}), false).unwrap_err();
     assert_eq!(
         status.message,
         "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using batch/v1: .spec.backoffLimit"
@@ -475,7 +477,7 @@ fn kubectl_migrates_from_client_side_apply() {
 }
 
 #[test]
-fn configurations_that_cannot_be_merged() {
+fn rejects_missing_and_duplicate_list_keys() {
     let pod = kind("Pod");
     let cases = [
         (
@@ -492,9 +494,9 @@ fn configurations_that_cannot_be_merged() {
             ".spec.containers[name=\"a\"].env: duplicate entries for key [name=\"X\"]",
         ),
     ];
-    for (rest, fault) in cases {
-        let status = applied(pod, None, "a", &rest, false).unwrap_err();
-        assert_eq!(status.message, format!("failed to create typed patch object (/x; /v1, Kind=Pod): {fault}"));
+    for (content, message) in cases {
+        let status = apply_as(pod, None, "a", &content, false).unwrap_err();
+        assert_eq!(status.message, format!("failed to create typed patch object (/x; /v1, Kind=Pod): {message}"));
         assert_eq!(status.code, 400);
     }
 }
@@ -502,12 +504,12 @@ fn configurations_that_cannot_be_merged() {
 #[test]
 fn live_lists_may_have_items_with_equal_keys() {
     let pod = kind("Pod");
-    let twice = json!([{"name": "X", "value": "1"}, {"name": "X", "value": "2"}]);
-    let rest = json!({"spec": {"containers": [{"name": "a", "env": twice}]}});
-    let mut live = config(pod, &rest);
+    let duplicates = json!([{"name": "X", "value": "1"}, {"name": "X", "value": "2"}]);
+    let content = json!({"spec": {"containers": [{"name": "a", "env": duplicates}]}});
+    let mut live = config(pod, &content);
     create(pod, &mut live, &author("a"));
-    let live = applied(pod, Some(&live), "b", &json!({"metadata": {"labels": {"l": "1"}}}), false).unwrap();
-    assert_eq!(live["spec"]["containers"][0]["env"], twice);
+    let live = apply_as(pod, Some(&live), "b", &json!({"metadata": {"labels": {"l": "1"}}}), false).unwrap();
+    assert_eq!(live["spec"]["containers"][0]["env"], duplicates);
     let mut new = live.clone();
     new["spec"]["containers"][0]["env"][1]["value"] = json!("3");
     update(pod, &mut new, &live, None, &author("c"));
@@ -515,7 +517,7 @@ fn live_lists_may_have_items_with_equal_keys() {
 }
 
 #[test]
-fn at_most_ten_updaters() {
+fn caps_update_entries() {
     let map = kind("ConfigMap");
     let mut live = config(map, &json!({"data": {"x": "0"}}));
     create(map, &mut live, &author("m00"));
@@ -526,31 +528,31 @@ fn at_most_ten_updaters() {
         update(map, &mut new, &live, None, &Author { manager: &manager, subresource: "", time: &time });
         live = new;
     }
-    let found = owners(&live);
-    assert_eq!(found.len(), MAXIMUM_UPDATE_ENTRIES);
+    let actual = owners(&live);
+    assert_eq!(actual.len(), MAX_UPDATE_ENTRIES);
     assert_eq!(
-        found[0],
+        actual[0],
         (
             "ancient-changes/Update".to_owned(),
             [".data", ".data.k1", ".data.k2", ".data.k3", ".data.k4", ".data.k5", ".data.x"].map(str::to_owned).to_vec()
         )
     );
-    assert_eq!(found[9].0, "m14/Update");
+    assert_eq!(actual[9].0, "m14/Update");
 }
 
 #[test]
-fn what_controllers_write_by_the_thousand_is_untracked() {
+fn high_volume_objects_are_untracked() {
     let owned = json!({"metadata": {"ownerReferences": [{"kind": "Job", "controller": true}]}});
-    assert!(!tracked_from_creation(kind("Pod"), &owned));
-    assert!(tracked_from_creation(kind("Pod"), &json!({"metadata": {}})));
-    assert!(tracked_from_creation(kind("Job"), &owned));
-    assert!(!tracked_from_creation(kind("Event"), &json!({})) && !tracked_from_creation(kind("Lease"), &json!({})));
+    assert!(!is_tracked_on_create(kind("Pod"), &owned));
+    assert!(is_tracked_on_create(kind("Pod"), &json!({"metadata": {}})));
+    assert!(is_tracked_on_create(kind("Job"), &owned));
+    assert!(!is_tracked_on_create(kind("Event"), &json!({})) && !is_tracked_on_create(kind("Lease"), &json!({})));
 }
 
 #[test]
 fn fields_v1_is_canonical() {
-    let written = json!({"f:b": {}, "f:a": {"k:{\"z\":1,\"a\":\"x\"}": {".": {}, "f:q": {}}, "v:\"s\"": {}, "i:3": {}, "v:1": {}}});
-    let set = fields_v1::decode(&written).unwrap();
+    let encoded = json!({"f:b": {}, "f:a": {"k:{\"z\":1,\"a\":\"x\"}": {".": {}, "f:q": {}}, "v:\"s\"": {}, "i:3": {}, "v:1": {}}});
+    let set = fields_v1::decode(&encoded).unwrap();
     let expected = json!({"f:a": {"k:{\"a\":\"x\",\"z\":1}": {".": {}, "f:q": {}}, "v:\"s\"": {}, "v:1": {}, "i:3": {}}, "f:b": {}});
     assert_eq!(fields_v1::encode(&set).to_string(), expected.to_string());
     assert_eq!(set.paths(), [".a[a=\"x\",z=1]", ".a[a=\"x\",z=1].q", ".a[=\"s\"]", ".a[=1]", ".a[3]", ".b"]);
@@ -563,10 +565,10 @@ fn fields_v1_is_canonical() {
 }
 
 #[test]
-fn shapes_follow_the_table_of_the_specification() {
+fn shapes_match_specification() {
     let shape = |definition: &str, field: &str| {
         let name = format!("io.k8s.api.{definition}");
-        Shape::of_field(schema::definition(&name).unwrap().field(field).unwrap())
+        Shape::from_field(schema::definition(&name).unwrap().field(field).unwrap())
     };
     let keys = |definition: &str, field: &str| match shape(definition, field) {
         Shape::ListMap { keys, .. } => keys.join(","),

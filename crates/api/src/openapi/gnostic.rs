@@ -1,6 +1,7 @@
-//! The Swagger document as the protobuf message `openapi.v2.Document`, which old kubectl reads (spec/api.md 3.4). In: the document as JSON.
-//! Out: the message. The numbers are those of the public `OpenAPIv2.proto` of google/gnostic. Never: a field that the message does not
-//! have.
+//! Encodes the Swagger document as an `openapi.v2.Document` protobuf for older kubectl versions
+//! (spec/api.md 3.4).
+//!
+//! Field numbers come from `OpenAPIv2.proto` in google/gnostic.
 
 use piecework_json::{Map, Text, Value};
 
@@ -23,13 +24,13 @@ impl Message {
         self.0.extend_from_slice(bytes);
     }
 
-    fn text(&mut self, number: u64, value: &Value) {
+    fn string(&mut self, number: u64, value: &Value) {
         if let Some(text) = value.as_str().filter(|text| !text.is_empty()) {
             self.bytes(number, text.as_bytes());
         }
     }
 
-    fn texts(&mut self, number: u64, value: &Value) {
+    fn strings(&mut self, number: u64, value: &Value) {
         for text in value.as_array().into_iter().flatten() {
             self.bytes(number, text.as_str().unwrap_or_default().as_bytes());
         }
@@ -46,39 +47,39 @@ impl Message {
         self.bytes(number, &inner.0);
     }
 
-    /// `{1: name, 2: value}`, how these messages hold maps.
-    fn named(&mut self, number: u64, name: &str, value: &Message) {
+    /// Writes a map entry as `{1: name, 2: value}`.
+    fn map_entry(&mut self, number: u64, name: &str, value: &Message) {
         let mut pair = Message::default();
         pair.bytes(1, name.as_bytes());
         pair.message(2, value);
         self.message(number, &pair);
     }
 
-    /// Every `x-` field, as YAML text (which JSON is).
+    /// Writes every `x-` field as JSON, which is valid YAML.
     fn extensions(&mut self, number: u64, fields: &Map) {
         for (name, value) in fields.iter().filter(|(name, _)| name.starts_with("x-")) {
             let mut any = Message::default();
             any.bytes(2, value.to_string().as_bytes());
-            self.named(number, name, &any);
+            self.map_entry(number, name, &any);
         }
     }
 }
 
 pub(super) fn encode(document: &Value) -> Vec<u8> {
     let mut message = Message::default();
-    message.text(1, &document["swagger"]);
+    message.string(1, &document["swagger"]);
     let mut info = Message::default();
-    info.text(1, &document["info"]["title"]);
-    info.text(2, &document["info"]["version"]);
+    info.string(1, &document["info"]["title"]);
+    info.string(2, &document["info"]["version"]);
     message.message(2, &info);
     let mut paths = Message::default();
     for (path, item) in fields(&document["paths"]) {
-        paths.named(2, path, &path_item(item));
+        paths.map_entry(2, path, &path_item(item));
     }
     message.message(8, &paths);
     let mut definitions = Message::default();
     for (name, definition) in fields(&document["definitions"]) {
-        definitions.named(1, name, &schema(definition));
+        definitions.map_entry(1, name, &schema(definition));
     }
     message.message(9, &definitions);
     message.0
@@ -104,18 +105,18 @@ fn path_item(item: &Value) -> Message {
 fn operation(fields: &Map) -> Message {
     let mut message = Message::default();
     let get = |name: &str| fields.get(name).unwrap_or(&Value::Null);
-    message.texts(1, get("tags"));
-    message.text(3, get("description"));
-    message.text(5, get("operationId"));
-    message.texts(6, get("produces"));
-    message.texts(7, get("consumes"));
+    message.strings(1, get("tags"));
+    message.string(3, get("description"));
+    message.string(5, get("operationId"));
+    message.strings(6, get("produces"));
+    message.strings(7, get("consumes"));
     for parameter in get("parameters").as_array().into_iter().flatten() {
         message.message(8, &parameters_item(parameter));
     }
     let mut responses = Message::default();
     for (code, response) in self::fields(get("responses")) {
         let mut inner = Message::default();
-        inner.text(1, &response["description"]);
+        inner.string(1, &response["description"]);
         if response["schema"].is_object() {
             let mut item = Message::default();
             item.message(1, &schema(&response["schema"]));
@@ -123,7 +124,7 @@ fn operation(fields: &Map) -> Message {
         }
         let mut value = Message::default();
         value.message(1, &inner);
-        responses.named(1, code, &value);
+        responses.map_entry(1, code, &value);
     }
     message.message(9, &responses);
     message.extensions(13, fields);
@@ -132,28 +133,29 @@ fn operation(fields: &Map) -> Message {
 
 /// `ParametersItem{1: Parameter{1: body | 2: NonBodyParameter{3: query | 4: path}}}`
 fn parameters_item(fields: &Value) -> Message {
-    let place = fields["in"].as_str().unwrap_or_default();
+    let location = fields["in"].as_str().unwrap_or_default();
     let mut parameter = Message::default();
-    if place == "body" {
+    if location == "body" {
         let mut body = Message::default();
-        body.text(2, &fields["name"]);
-        body.text(3, &fields["in"]);
+        body.string(2, &fields["name"]);
+        body.string(3, &fields["in"]);
         body.flag(4, &fields["required"]);
         body.message(5, &schema(&fields["schema"]));
         parameter.message(1, &body);
     } else {
-        // Both messages begin alike; a query parameter has one more field before its type.
-        let (number, type_number) = if place == "path" { (4, 5) } else { (3, 6) };
+        // Both messages share their first fields, but a query parameter has one more before its
+        // type.
+        let (number, type_number) = if location == "path" { (4, 5) } else { (3, 6) };
         let mut inner = Message::default();
         inner.flag(1, &fields["required"]);
-        inner.text(2, &fields["in"]);
-        inner.text(3, &fields["description"]);
-        inner.text(4, &fields["name"]);
-        inner.text(type_number, &fields["type"]);
+        inner.string(2, &fields["in"]);
+        inner.string(3, &fields["description"]);
+        inner.string(4, &fields["name"]);
+        inner.string(type_number, &fields["type"]);
         inner.flag(type_number + 14, &fields["uniqueItems"]);
-        let mut other = Message::default();
-        other.message(number, &inner);
-        parameter.message(2, &other);
+        let mut non_body = Message::default();
+        non_body.message(number, &inner);
+        parameter.message(2, &non_body);
     }
     let mut item = Message::default();
     item.message(1, &parameter);
@@ -163,10 +165,10 @@ fn parameters_item(fields: &Value) -> Message {
 fn schema(value: &Value) -> Message {
     let mut message = Message::default();
     let Some(map) = value.as_object() else { return message };
-    message.text(1, &value["$ref"]);
-    message.text(2, &value["format"]);
-    message.text(4, &value["description"]);
-    message.texts(19, &value["required"]);
+    message.string(1, &value["$ref"]);
+    message.string(2, &value["format"]);
+    message.string(4, &value["description"]);
+    message.strings(19, &value["required"]);
     if value["additionalProperties"].is_object() {
         let mut item = Message::default();
         item.message(1, &schema(&value["additionalProperties"]));
@@ -174,7 +176,7 @@ fn schema(value: &Value) -> Message {
     }
     if value["type"].is_string() {
         let mut item = Message::default();
-        item.text(1, &value["type"]);
+        item.string(1, &value["type"]);
         message.message(22, &item);
     }
     if value["items"].is_object() {
@@ -185,7 +187,7 @@ fn schema(value: &Value) -> Message {
     if value["properties"].is_object() {
         let mut properties = Message::default();
         for (name, property) in fields(&value["properties"]) {
-            properties.named(1, name, &schema(property));
+            properties.map_entry(1, name, &schema(property));
         }
         message.message(25, &properties);
     }

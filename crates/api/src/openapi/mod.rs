@@ -1,8 +1,7 @@
-//! OpenAPI documents of the served kinds, from the schema and the registry (spec/api.md 3.4). In: the kinds that can be made or asked, and
-//! the embedded schema.
-//! Out: one v3 document per group-version, built once at the first request, and the index with a hash of each; one v2 document of
-//! everything, as JSON and as protobuf, also built once.
-//! Never: a path or a type that is not in the registry or reachable from it.
+//! Generates OpenAPI documents from the embedded schema and the kind registry (spec/api.md 3.4).
+//!
+//! There is one v3 document per group version and one combined v2 document in JSON and protobuf.
+//! They are built on first use and contain only types reachable from the registry.
 
 mod gnostic;
 mod paths;
@@ -25,13 +24,14 @@ use crate::{
 /// The Kubernetes version whose schema is embedded.
 pub const SCHEMA_VERSION: &str = "v1.37.0";
 
-/// A finished document.
+/// A serialized document and its hash.
 struct Document {
     text: String,
     hash: String,
 }
 
-/// `/openapi/v3`: `{paths: {"api/v1": {serverRelativeURL: "/openapi/v3/api/v1?hash=H"}, ...}}`.
+/// Returns the `/openapi/v3` index, which maps each group version to its hashed
+/// `serverRelativeURL`.
 pub fn v3_index() -> Value {
     let paths: Map = documents()
         .iter()
@@ -40,18 +40,19 @@ pub fn v3_index() -> Value {
     json!({"paths": paths})
 }
 
-/// One group-version ("api/v1", "apis/batch/v1"): its JSON text, of hundreds of kilobytes, and its hash. None when it is not served.
+/// Returns the JSON document and hash for a path such as `apis/batch/v1`, or `None` if it is not
+/// served.
 pub fn v3_text(group_version_path: &str) -> Option<(&'static str, &'static str)> {
     documents().get(group_version_path).map(|document| (document.text.as_str(), document.hash.as_str()))
 }
 
-/// `/openapi/v2` as the protobuf message that old kubectl asks for.
+/// Returns `/openapi/v2` as the protobuf message that older kubectl versions request.
 pub fn v2_protobuf() -> &'static [u8] {
     static MESSAGE: OnceLock<Vec<u8>> = OnceLock::new();
     MESSAGE.get_or_init(|| gnostic::encode(&swagger()))
 }
 
-/// `/openapi/v2` as JSON: Swagger 2.0.
+/// Returns `/openapi/v2` as Swagger 2.0 JSON.
 pub fn v2_text() -> &'static str {
     static TEXT: OnceLock<String> = OnceLock::new();
     TEXT.get_or_init(|| swagger().to_string())
@@ -61,7 +62,7 @@ fn swagger() -> Value {
     swagger::document(documents().values().map(|document| document.text.as_str()))
 }
 
-/// `api/v1` or `apis/batch/v1`.
+/// Returns a path such as `api/v1` or `apis/batch/v1`.
 fn group_version_path(kind: &Kind) -> String {
     if kind.group.is_empty() { format!("api/{}", kind.version) } else { format!("apis/{}/{}", kind.group, kind.version) }
 }
@@ -70,9 +71,10 @@ fn documents() -> &'static BTreeMap<String, Document> {
     static DOCUMENTS: OnceLock<BTreeMap<String, Document>> = OnceLock::new();
     DOCUMENTS.get_or_init(|| {
         let mut groups: BTreeMap<String, Vec<&'static Kind>> = BTreeMap::new();
-        // `authentication.k8s.io/v1beta1` has no types of its own: old kubectl sends it a request and asks no document.
-        let described = |kind: &&Kind| schema::by_kind(&kind.api_version(), kind.kind).is_some();
-        for kind in kinds::kinds().iter().chain(kinds::create_only().iter().filter(described)) {
+        // `authentication.k8s.io/v1beta1` has no schema. Older kubectl versions use it without
+        // fetching its document.
+        let has_schema = |kind: &&Kind| schema::by_kind(&kind.api_version(), kind.kind).is_some();
+        for kind in kinds::kinds().iter().chain(kinds::create_only().iter().filter(has_schema)) {
             groups.entry(group_version_path(kind)).or_default().push(kind);
         }
         groups.into_iter().map(|(path, kinds)| (path.clone(), build(&path, &kinds))).collect()
@@ -80,24 +82,24 @@ fn documents() -> &'static BTreeMap<String, Document> {
 }
 
 fn build(path: &str, kinds: &[&'static Kind]) -> Document {
-    let mut used = schemas::Components::default();
+    let mut components = schemas::Components::default();
     let mut all_paths = Map::new();
     for kind in kinds {
-        let add = if kind.verbs == ["create"] { paths::of_asked } else { paths::of_kind };
-        add(&format!("/{path}"), kind, &mut used, &mut all_paths);
+        let add = if kind.verbs == ["create"] { paths::add_create_only_kind } else { paths::add_kind };
+        add(&format!("/{path}"), kind, &mut components, &mut all_paths);
     }
     let document = json!({
         "openapi": "3.0.0",
         "info": {"title": "Kubernetes", "version": SCHEMA_VERSION},
         "paths": all_paths,
-        "components": {"schemas": used.finish()},
+        "components": {"schemas": components.finish()},
     });
     let text = document.to_string();
     let hash = hash(text.as_bytes());
     Document { text, hash }
 }
 
-/// Names a version of a document.
+/// Computes the content hash that identifies a document version.
 fn hash(bytes: &[u8]) -> String {
     format!("{:016X}", crate::text::hash(bytes))
 }

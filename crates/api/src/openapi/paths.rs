@@ -1,7 +1,7 @@
-//! The `paths` of a document.
+//! Builds the `paths` of an OpenAPI document, with one operation per verb.
 //!
-//! In: one registered kind. Out: its paths with one operation per verb, each with the query parameters that the server takes. Never: a
-//! PATCH of an object without the parameter `fieldValidation`, by which kubectl decides that the server validates fields.
+//! Every object PATCH declares `fieldValidation`, which kubectl uses to detect server-side field
+//! validation.
 
 use piecework_json::{Map, Value, json};
 
@@ -12,51 +12,51 @@ use crate::schema;
 const DELETE_OPTIONS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions";
 const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 
-/// (name, type, what it does) of query parameters.
+/// A query parameter as `(name, type, description)`.
 type Parameter = (&'static str, &'static str, &'static str);
 
 const PRETTY: Parameter = ("pretty", "string", "If 'true', then the output is pretty printed.");
-const DRY_RUN: Parameter = ("dryRun", "string", "`All`: every step of the request is done, but nothing is stored.");
+const DRY_RUN: Parameter = ("dryRun", "string", "If `All`, process the request without persisting the result.");
 const FIELD_MANAGER: Parameter =
-    ("fieldManager", "string", "The name of the program or person that makes the change; at most 128 printable characters.");
+    ("fieldManager", "string", "Name of the client making the change, at most 128 printable characters.");
 const FIELD_VALIDATION: Parameter = (
     "fieldValidation",
     "string",
-    "What happens with unknown and duplicate fields: `Ignore` drops them, `Warn` (the default) also warns, `Strict` refuses the request.",
+    "How to handle unknown and duplicate fields: `Ignore` drops them, `Warn` (the default) also warns, `Strict` rejects the request.",
 );
-const FORCE: Parameter = ("force", "boolean", "Apply only: take fields over that another manager owns.");
+const FORCE: Parameter = ("force", "boolean", "Apply only: take ownership of conflicting fields.");
 
 const LIST: &[Parameter] = &[
-    ("allowWatchBookmarks", "boolean", "Watches only: send events of type BOOKMARK from time to time."),
-    ("continue", "string", "The token of a previous page."),
-    ("fieldSelector", "string", "Only objects whose fields match."),
-    ("labelSelector", "string", "Only objects whose labels match."),
-    ("limit", "integer", "The most objects of one page."),
+    ("allowWatchBookmarks", "boolean", "Watches only: send periodic BOOKMARK events."),
+    ("continue", "string", "Continuation token from the previous page."),
+    ("fieldSelector", "string", "Filter objects by their fields."),
+    ("labelSelector", "string", "Filter objects by their labels."),
+    ("limit", "integer", "Maximum number of objects per page."),
     ("resourceVersion", "string", "The revision to list at or to watch from."),
-    ("resourceVersionMatch", "string", "How `resourceVersion` is meant in a list: `NotOlderThan` or `Exact`."),
-    ("sendInitialEvents", "boolean", "Watches only: begin with the objects that exist, then a bookmark."),
-    ("timeoutSeconds", "integer", "When the call ends, whatever happens."),
+    ("resourceVersionMatch", "string", "How `resourceVersion` applies to a list: `NotOlderThan` or `Exact`."),
+    ("sendInitialEvents", "boolean", "Watches only: first send the existing objects, followed by a bookmark."),
+    ("timeoutSeconds", "integer", "Maximum duration of the request in seconds."),
     ("watch", "boolean", "Stream changes instead of listing."),
 ];
 
 const DELETE: &[Parameter] = &[
     DRY_RUN,
-    ("gracePeriodSeconds", "integer", "Seconds before the object goes; 0 means at once."),
+    ("gracePeriodSeconds", "integer", "Seconds before the object is deleted; 0 deletes it immediately."),
     ("orphanDependents", "boolean", "Deprecated: use propagationPolicy."),
-    ("propagationPolicy", "string", "What happens to dependents: `Orphan`, `Background` or `Foreground`."),
+    ("propagationPolicy", "string", "How to handle dependents: `Orphan`, `Background` or `Foreground`."),
 ];
 
-/// What one operation is about.
+/// The resource or subresource that an operation acts on.
 struct Target<'k> {
     kind: &'k Kind,
-    /// `Status` in `readJobStatus`; empty for the main resource.
+    /// Operation ID suffix, such as `Status` in `readJobStatus`. Empty for the main resource.
     suffix: String,
     definition: String,
-    /// group, version, kind of the body.
+    /// Group, version and kind of the body.
     body: (String, String, String),
 }
 
-/// The kind itself, none of its subresources.
+/// Returns the target for a kind's main resource.
 fn main_resource(kind: &Kind) -> Target<'_> {
     Target {
         kind,
@@ -70,17 +70,17 @@ fn collection_path(root: &str, kind: &Kind) -> String {
     if kind.namespaced() { format!("{root}/namespaces/{{namespace}}/{}", kind.plural) } else { format!("{root}/{}", kind.plural) }
 }
 
-/// Adds the path of a kind that is answered and not stored.
-pub(super) fn of_asked(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
+/// Adds the path of a create-only kind.
+pub(super) fn add_create_only_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
     let operations = json!({"post": write(&main_resource(kind), "post", components), "parameters": path_parameters(kind, false)});
     paths.insert(collection_path(root, kind), operations);
 }
 
 /// Adds the paths of a kind. `root` is `/api/v1` or `/apis/batch/v1`.
-pub(super) fn of_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
+pub(super) fn add_kind(root: &str, kind: &Kind, components: &mut Components, paths: &mut Map) {
     let main = main_resource(kind);
     let collection = collection_path(root, kind);
-    let named = format!("{collection}/{{name}}");
+    let object_path = format!("{collection}/{{name}}");
 
     let mut operations = Map::new();
     operations.insert("get", list(&main, false, components));
@@ -95,10 +95,10 @@ pub(super) fn of_kind(root: &str, kind: &Kind, components: &mut Components, path
     operations.insert("patch", write(&main, "patch", components));
     operations.insert("delete", delete(&main, false, components));
     operations.insert("parameters", path_parameters(kind, true));
-    paths.insert(named.clone(), Value::Object(operations));
+    paths.insert(object_path.clone(), Value::Object(operations));
 
     for subresource in kind.subresources {
-        paths.insert(format!("{named}/{}", subresource.name), subresource_operations(kind, subresource, components));
+        paths.insert(format!("{object_path}/{}", subresource.name), subresource_operations(kind, subresource, components));
     }
     if kind.namespaced() {
         let mut operations = Map::new();
@@ -117,7 +117,7 @@ fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &m
     }
     let target =
         Target { kind, suffix, definition: definition.to_owned(), body: (group.to_owned(), version.to_owned(), body_kind.to_owned()) };
-    let connected = CONNECTED.iter().find(|(name, _)| *name == subresource.name);
+    let connect_subresource = CONNECT_SUBRESOURCES.iter().find(|(name, _)| *name == subresource.name);
     let mut operations = Map::new();
     for verb in subresource.verbs {
         let method = match *verb {
@@ -125,7 +125,7 @@ fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &m
             "update" => "put",
             other => other,
         };
-        let operation = match (connected, method) {
+        let operation = match (connect_subresource, method) {
             (Some((_, parameters)), _) => connect(&target, subresource.name, method, parameters),
             (None, "get") if subresource.name == "log" => log(&target),
             (None, "get") => read(&target, components),
@@ -137,10 +137,10 @@ fn subresource_operations(kind: &Kind, subresource: &Subresource, components: &m
     Value::Object(operations)
 }
 
-fn path_parameters(kind: &Kind, named: bool) -> Value {
+fn path_parameters(kind: &Kind, has_name: bool) -> Value {
     let parameter = |name: &str, description: String| json!({"name": name, "in": "path", "required": true, "description": description, "schema": {"type": "string"}});
     let mut parameters = Vec::new();
-    if named {
+    if has_name {
         parameters.push(parameter("name", format!("name of the {}", kind.kind)));
     }
     if kind.namespaced() {
@@ -158,7 +158,7 @@ fn queries(parameters: &[Parameter]) -> Value {
     parameters.iter().map(query).collect()
 }
 
-/// What every operation says about itself.
+/// Builds the fields common to all operations.
 fn operation(target: &Target, verb: &str, action: &str, description: &str) -> Map {
     let kind = target.kind;
     let scope = if kind.namespaced() { "Namespaced" } else { "" };
@@ -204,7 +204,7 @@ fn list(target: &Target, all_namespaces: bool, components: &mut Components) -> V
     Value::Object(operation)
 }
 
-/// In upstream's order: generated clients take the first one.
+/// Patch media types in upstream's order, because generated clients use the first.
 pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/json-patch+json",
     "application/merge-patch+json",
@@ -241,40 +241,40 @@ fn write(target: &Target, method: &str, components: &mut Components) -> Value {
 
 fn delete(target: &Target, collection: bool, components: &mut Components) -> Value {
     let (verb, action) = if collection { ("deleteCollection", "deletecollection") } else { ("delete", "delete") };
-    let what = if collection { "delete collection of" } else { "delete a" };
-    let mut operation = operation(target, verb, action, &format!("{what} {}", target.kind.kind));
+    let summary = if collection { "delete collection of" } else { "delete a" };
+    let mut operation = operation(target, verb, action, &format!("{summary} {}", target.kind.kind));
     let selectors: &[Parameter] = if collection { LIST } else { &[] };
     let parameters: Vec<Parameter> =
         DELETE.iter().chain(selectors.iter().filter(|(name, ..)| !matches!(*name, "watch" | "allowWatchBookmarks"))).copied().collect();
     operation.insert("parameters", queries(&parameters));
     operation.insert("requestBody", json!({"content": {"*/*": {"schema": components.reference(DELETE_OPTIONS)}}}));
-    let answer = if target.kind.delete_returns_object && !collection { target.definition.as_str() } else { STATUS };
-    let answer = json_response(&components.reference(answer));
-    operation.insert("responses", json!({"200": answer, "202": answer}));
+    let response = if target.kind.delete_returns_object && !collection { target.definition.as_str() } else { STATUS };
+    let response = json_response(&components.reference(response));
+    operation.insert("responses", json!({"200": response, "202": response}));
     Value::Object(operation)
 }
 
-/// Subresources whose requests reach a Pod (or a node's agent), and what they take.
-const CONNECTED: &[(&str, &[Parameter])] = &[
+/// Subresources that connect to a Pod or node agent, with their parameters.
+const CONNECT_SUBRESOURCES: &[(&str, &[Parameter])] = &[
     (
         "attach",
         &[
-            ("container", "string", "The container; may be left out when there is only one."),
-            ("stderr", "boolean", "Pass on standard error; the default is true."),
-            ("stdin", "boolean", "Pass on the client's input; the default is false."),
-            ("stdout", "boolean", "Pass on standard output; the default is true."),
-            ("tty", "boolean", "The client has a terminal, whose sizes it sends; the default is false."),
+            ("container", "string", "Container name; optional if the Pod has only one."),
+            ("stderr", "boolean", "Stream standard error; the default is true."),
+            ("stdin", "boolean", "Stream standard input; the default is false."),
+            ("stdout", "boolean", "Stream standard output; the default is true."),
+            ("tty", "boolean", "Attach as a TTY and send terminal resize events; the default is false."),
         ],
     ),
     (
         "exec",
         &[
-            ("command", "string", "The program, and once more for each of its arguments."),
-            ("container", "string", "The container; may be left out when there is only one."),
-            ("stderr", "boolean", "Pass on standard error; the default is true."),
-            ("stdin", "boolean", "Pass on the client's input; the default is false."),
-            ("stdout", "boolean", "Pass on standard output; the default is true."),
-            ("tty", "boolean", "Give the program a terminal; the default is false."),
+            ("command", "string", "Command to run; repeat the parameter for each argument."),
+            ("container", "string", "Container name; optional if the Pod has only one."),
+            ("stderr", "boolean", "Stream standard error; the default is true."),
+            ("stdin", "boolean", "Stream standard input; the default is false."),
+            ("stdout", "boolean", "Stream standard output; the default is true."),
+            ("tty", "boolean", "Allocate a TTY; the default is false."),
         ],
     ),
     ("portforward", &[("ports", "integer", "A port to forward; needed with the WebSocket protocol `v4.channel.k8s.io`.")]),
@@ -282,9 +282,9 @@ const CONNECTED: &[(&str, &[Parameter])] = &[
 ];
 
 fn connect(target: &Target, subresource: &str, method: &str, parameters: &[Parameter]) -> Value {
-    let loud = method.to_ascii_uppercase();
-    let description = format!("connect {loud} requests to {subresource} of {}", target.kind.kind);
-    let mut operation = operation(target, &format!("connect{}{}", &loud[..1], &method[1..]), "connect", &description);
+    let uppercase = method.to_ascii_uppercase();
+    let description = format!("connect {uppercase} requests to {subresource} of {}", target.kind.kind);
+    let mut operation = operation(target, &format!("connect{}{}", &uppercase[..1], &method[1..]), "connect", &description);
     operation.insert("parameters", queries(parameters));
     operation.insert("responses", json!({"200": {"description": "OK", "content": {"*/*": {"schema": {"type": "string"}}}}}));
     Value::Object(operation)
@@ -295,14 +295,14 @@ fn log(target: &Target) -> Value {
     operation.insert(
         "parameters",
         queries(&[
-            ("container", "string", "The container; may be left out when there is only one."),
-            ("follow", "boolean", "Stream until the container ends."),
-            ("limitBytes", "integer", "The most bytes to send."),
-            ("previous", "boolean", "The log of the previous run."),
-            ("sinceSeconds", "integer", "Only lines of the last seconds."),
-            ("sinceTime", "string", "Only lines since that RFC 3339 time."),
-            ("tailLines", "integer", "Only the last lines."),
-            ("timestamps", "boolean", "Begin each line with its time."),
+            ("container", "string", "Container name; optional if the Pod has only one."),
+            ("follow", "boolean", "Stream until the container exits."),
+            ("limitBytes", "integer", "Maximum number of bytes to return."),
+            ("previous", "boolean", "Return the log of the previous container instance."),
+            ("sinceSeconds", "integer", "Return only lines newer than this many seconds."),
+            ("sinceTime", "string", "Return only lines since this RFC 3339 time."),
+            ("tailLines", "integer", "Number of trailing lines to return."),
+            ("timestamps", "boolean", "Prefix each line with its timestamp."),
         ]),
     );
     operation.insert("responses", json!({"200": {"description": "OK", "content": {"text/plain": {"schema": {"type": "string"}}}}}));

@@ -1,7 +1,5 @@
-//! The `components.schemas` of a document.
-//!
-//! In: definition names that paths refer to. Out: their OpenAPI schemas and those of everything they refer to, with descriptions and the
-//! `x-kubernetes-*` extensions that clients read. Never: a reference to a schema that the document does not have.
+//! Builds `components.schemas` from all definitions reachable from a document's paths, with their
+//! descriptions and `x-kubernetes-*` extensions.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +11,7 @@ use crate::schema::{self, Definition, Field, ListType, Type};
 /// The name of a definition and its schema without the description.
 type ValueDefinition = (&'static str, fn() -> Value);
 
-/// Definitions that are values.
+/// Definitions of value types that have no fields.
 const VALUES: &[ValueDefinition] = &[
     (QUANTITY, || json!({"oneOf": [{"type": "string"}, {"type": "number"}]})),
     (FIELDS_V1, || json!({"type": "object"})),
@@ -41,7 +39,7 @@ pub(super) struct Components {
 }
 
 impl Components {
-    /// `{"$ref": …}`, and the definition becomes part of the document.
+    /// Returns a `$ref` to the definition and adds it to the document.
     pub(super) fn reference(&mut self, definition: &str) -> Value {
         if self.used.insert(definition.to_owned())
             && let Some(found) = schema::definition(definition)
@@ -67,7 +65,7 @@ impl Components {
         }
     }
 
-    /// All schemas by name, in alphabetical order.
+    /// Returns all referenced schemas, sorted by name.
     pub(super) fn finish(self) -> Map {
         self.used.into_iter().filter_map(|name| schema_of(&name).map(|schema| (name, schema))).collect()
     }
@@ -76,7 +74,7 @@ impl Components {
 fn schema_of(name: &str) -> Option<Value> {
     if let Some((_, value)) = VALUES.iter().find(|(value, _)| *value == name) {
         let mut schema = value();
-        let description = descriptions::of_definition(name);
+        let description = descriptions::for_definition(name);
         if !description.is_empty() {
             schema["description"] = json!(description);
         }
@@ -87,7 +85,7 @@ fn schema_of(name: &str) -> Option<Value> {
 
 fn object_schema(definition: &Definition) -> Value {
     let mut schema = Map::new();
-    let description = descriptions::of_definition(&definition.name);
+    let description = descriptions::for_definition(&definition.name);
     if !description.is_empty() {
         schema.insert("description", json!(description));
     }
@@ -120,7 +118,7 @@ fn property(definition: &Definition, field: &Field) -> Value {
         _ => Map::new(),
     };
     let mut siblings = Map::new();
-    let description = descriptions::of_field(&definition.name, &field.name);
+    let description = descriptions::for_field(&definition.name, &field.name);
     if !description.is_empty() {
         siblings.insert("description", json!(description));
     }
@@ -148,7 +146,7 @@ fn property(definition: &Definition, field: &Field) -> Value {
     if !strategies.is_empty() {
         siblings.insert("x-kubernetes-patch-strategy", json!(strategies.join(",")));
     }
-    // In OpenAPI 3.0 everything beside `$ref` is ignored, so it is wrapped.
+    // OpenAPI 3.0 ignores siblings of `$ref`, so wrap it in `allOf`.
     if !siblings.is_empty() && schema.contains_key("$ref") {
         schema = Map::from_iter([("allOf".to_owned(), json!([schema]))]);
     }
@@ -156,7 +154,7 @@ fn property(definition: &Definition, field: &Field) -> Value {
     Value::Object(schema)
 }
 
-/// The definition that a scalar with a form of its own refers to.
+/// Returns the definition that a special scalar type refers to.
 fn value_definition(scalar: &Type) -> Option<&'static str> {
     match scalar {
         Type::Quantity => Some(QUANTITY),

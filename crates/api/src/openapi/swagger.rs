@@ -1,12 +1,12 @@
-//! The Swagger 2.0 document of all served kinds. In: the v3 documents of all group-versions. Out: one document with the same paths and
-//! types.
-//! Never: anything that v3 does not have; what 2.0 cannot say (values of two types) becomes a plain string, as in published documents.
+//! Converts the OpenAPI v3 documents to one Swagger 2.0 document.
+//!
+//! Swagger has no union types, so they become strings, as upstream.
 
 use piecework_json::{Map, Text, Value, json};
 
 use super::paths::PATCH_TYPES;
 
-/// One document of many.
+/// Merges serialized v3 documents into one Swagger document.
 pub(super) fn document<'d>(documents: impl Iterator<Item = &'d str>) -> Value {
     let (mut paths, mut definitions) = (Map::new(), Map::new());
     for text in documents {
@@ -84,7 +84,8 @@ fn operation(operation: &Value) -> Value {
     Value::Object(result)
 }
 
-/// References get the other prefix and lose their wrapping: clients of 2.0 read what stands beside them.
+/// Converts a schema. References move to `#/definitions` and lose their `allOf` wrapper, because
+/// Swagger clients read siblings of `$ref`.
 fn schema(value: &Value) -> Value {
     match value {
         Value::Object(map) => {

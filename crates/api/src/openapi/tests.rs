@@ -1,4 +1,4 @@
-//! What kubectl reads in the documents (spec/api.md 3.4), for every registered kind.
+//! Tests for the parts of the OpenAPI documents that kubectl reads (spec/api.md 3.4).
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
 }
 
 #[test]
-fn the_index_names_every_group_version_and_its_hash() {
+fn index_lists_group_versions_with_hashes() {
     let index = v3_index();
     let paths = index["paths"].as_object().unwrap();
     let mut expected: BTreeSet<String> = kinds::kinds().iter().map(group_version_path).collect();
@@ -26,7 +26,7 @@ fn the_index_names_every_group_version_and_its_hash() {
 }
 
 #[test]
-fn every_kind_can_be_validated_by_the_server_and_explained() {
+fn every_kind_supports_field_validation_and_explain() {
     for kind in kinds::kinds() {
         let (document, _) = v3_document(&group_version_path(kind)).unwrap();
         let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
@@ -48,7 +48,7 @@ fn every_kind_can_be_validated_by_the_server_and_explained() {
 }
 
 #[test]
-fn questions_have_a_schema_and_nothing_but_post() {
+fn create_only_kinds_have_schema_and_post() {
     let (document, _) = v3_document("apis/authorization.k8s.io/v1").unwrap();
     let path = &document["paths"]["/apis/authorization.k8s.io/v1/namespaces/{namespace}/localsubjectaccessreviews"];
     assert_eq!(path.as_object().unwrap().keys().collect::<Vec<_>>(), ["parameters", "post"]);
@@ -56,16 +56,16 @@ fn questions_have_a_schema_and_nothing_but_post() {
     assert!(v3_document("api/v1").unwrap().0["paths"]["/api/v1/namespaces/{namespace}/bindings"]["post"].is_object());
 }
 
-fn references<'v>(value: &'v Value, found: &mut BTreeSet<&'v str>) {
+fn collect_references<'v>(value: &'v Value, found: &mut BTreeSet<&'v str>) {
     match value {
         Value::Object(map) => {
             if let Some(Value::String(reference)) = map.get("$ref") {
                 assert_eq!(map.len(), 1, "a reference has siblings: {value}");
                 found.insert(reference);
             }
-            map.values().for_each(|v| references(v, found));
+            map.values().for_each(|v| collect_references(v, found));
         }
-        Value::Array(list) => list.iter().for_each(|v| references(v, found)),
+        Value::Array(list) => list.iter().for_each(|v| collect_references(v, found)),
         _ => {}
     }
 }
@@ -75,7 +75,7 @@ fn references_resolve_and_operation_ids_are_unique() {
     for path in documents().keys() {
         let (document, _) = v3_document(path).unwrap();
         let mut found = BTreeSet::new();
-        references(&document, &mut found);
+        collect_references(&document, &mut found);
         for reference in found {
             let name = reference.strip_prefix("#/components/schemas/").unwrap();
             assert!(document["components"]["schemas"][name].is_object(), "{path}: {reference}");
@@ -103,24 +103,24 @@ fn fields_carry_their_extensions() {
     assert!(template["description"].is_string());
 }
 
-fn swagger_references(value: &Value, document: &Value) {
+fn assert_references_resolve(value: &Value, document: &Value) {
     match value {
         Value::Object(map) => {
             if let Some(Value::String(reference)) = map.get("$ref") {
                 let name = reference.strip_prefix("#/definitions/").unwrap();
                 assert!(document["definitions"][name].is_object(), "{reference}");
             }
-            map.values().for_each(|value| swagger_references(value, document));
+            map.values().for_each(|value| assert_references_resolve(value, document));
         }
-        Value::Array(list) => list.iter().for_each(|value| swagger_references(value, document)),
+        Value::Array(list) => list.iter().for_each(|value| assert_references_resolve(value, document)),
         _ => {}
     }
 }
 
 #[test]
-fn swagger_has_what_v3_has() {
+fn swagger_matches_v3() {
     let document: Value = serde_json::from_str(v2_text()).unwrap();
-    swagger_references(&document, &document);
+    assert_references_resolve(&document, &document);
     assert_eq!(document["swagger"], "2.0");
     let containers = &document["definitions"]["io.k8s.api.core.v1.PodSpec"]["properties"]["containers"];
     assert_eq!(containers["x-kubernetes-list-map-keys"], json!(["name"]));
@@ -139,7 +139,7 @@ fn swagger_has_what_v3_has() {
     }
 }
 
-/// Reads one message as (number, bytes of nested messages or texts); varints are skipped.
+/// Parses a message into its length-delimited fields as `(number, bytes)`, skipping varints.
 fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     fn varint(bytes: &mut &[u8]) -> u64 {
         let (mut value, mut shift) = (0, 0);
@@ -171,14 +171,14 @@ fn read(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     fields
 }
 
-/// The value of a map entry `{1: name, 2: value}`.
+/// Returns the value of the map entry `{1: name, 2: value}`.
 fn entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u8] {
     let pairs = fields.iter().filter(|(n, _)| *n == number).map(|(_, bytes)| read(bytes));
     pairs.into_iter().find(|pair| pair[0] == (1, name.as_bytes())).unwrap_or_else(|| panic!("{name}"))[1].1
 }
 
 #[test]
-fn the_protobuf_document_says_the_same() {
+fn protobuf_document_matches_json() {
     let document = read(v2_protobuf());
     assert_eq!(document[0], (1, b"2.0".as_slice()));
     let part = |number: u64| read(document.iter().find(|(n, _)| *n == number).unwrap().1);
@@ -196,7 +196,7 @@ fn the_protobuf_document_says_the_same() {
         .iter()
         .filter(|(n, _)| *n == 8)
         .map(|(_, item)| read(read(item)[0].1)[0])
-        // Of a parameter's two forms the second; the first is the body.
+        // Select non-body parameters.
         .filter(|(n, _)| *n == 2)
         .flat_map(|(_, other)| read(other))
         .filter(|(n, _)| *n == 3)

@@ -1,47 +1,49 @@
-//! JSON patch, one operation after the other.
+//! JSON patch (RFC 6902).
 //!
-//! In: the object and the list of operations. Out: the new object, or why there is none. Never: a large object or long work from a small
-//! body: the number of operations, the depth, the bytes that `copy` multiplies and the list elements that are moved about are bounded.
+//! Limits on the operation count, nesting depth, copied bytes and shifted list elements keep a
+//! small patch from using excessive memory or CPU.
 
 use json_patch::{
     AddOperation, CopyOperation, MoveOperation, Patch, PatchError, PatchOperation, RemoveOperation, ReplaceOperation, jsonptr::Pointer,
 };
 use serde_json::Value;
 
-use super::{negative_index, wrong_type};
+use super::{negative_index, type_mismatch};
 use crate::status::Status;
 
-/// The most operations of one patch (spec/api.md 6.9).
-pub const MAXIMUM_OPERATIONS: usize = 10_000;
-/// The most bytes (as JSON text) that all `copy` and `move` operations of one patch may take: the limit of a request body.
-pub const MAXIMUM_COPIED_BYTES: usize = 3 * 1024 * 1024;
+/// Maximum number of operations per patch (spec/api.md 6.9).
+pub const MAX_OPERATIONS: usize = 10_000;
+/// Maximum total JSON size of the values that a patch copies or moves. Equal to the request body
+/// limit.
+pub const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 
-/// The most elements of lists that operations at their beginnings and in their middles may push aside, together: a fraction of a second.
-pub const MAXIMUM_SHIFTED_ELEMENTS: usize = 20_000_000;
+/// Maximum total number of list elements that inserts and removals may shift, which takes a
+/// fraction of a second.
+pub const MAX_SHIFTED_ELEMENTS: usize = 20_000_000;
 
-/// The most lists and objects within each other that a patch may make. A value that is copied into itself doubles them, and whatever
-/// prints or drops it needs stack for each.
-pub const MAXIMUM_DEPTH: usize = 100;
+/// Maximum nesting depth a patch may create. Copying a value into itself doubles its depth, and
+/// serializing or dropping it is recursive.
+pub const MAX_DEPTH: usize = 100;
 
-/// The library works on values of `serde_json`, so the object is copied there and back.
+/// Applies a patch, converting to and from the `serde_json` values that `json_patch` requires.
 pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value) -> Result<piecework_json::Value, Status> {
-    let Some(list) = patch.as_array() else { return Err(Status::bad_request(wrong_type(&patch, "jsonpatch.Patch"))) };
+    let Some(list) = patch.as_array() else { return Err(Status::bad_request(type_mismatch(&patch, "jsonpatch.Patch"))) };
     if let Some(other) = list.iter().find(|operation| !operation.is_object()) {
-        return Err(Status::bad_request(wrong_type(other, "jsonpatch.Operation")));
+        return Err(Status::bad_request(type_mismatch(other, "jsonpatch.Operation")));
     }
     let count = list.len();
-    if count > MAXIMUM_OPERATIONS {
+    if count > MAX_OPERATIONS {
         let message =
-            format!("Request entity too large: The allowed maximum operations in a JSON patch is {MAXIMUM_OPERATIONS}, got {count}");
+            format!("Request entity too large: The allowed maximum operations in a JSON patch is {MAX_OPERATIONS}, got {count}");
         return Err(Status::failure(413, "RequestEntityTooLarge", message));
     }
-    // Operations that there are not are like those that fail.
+    // Unknown operations are reported like failed ones.
     let Patch(operations) = piecework_json::from_value(&patch).map_err(|error| Status::patch_rejected(error.to_string()))?;
     let mut result = Value::from(object);
     let (mut copied, mut shifted) = (0, 0_usize);
     for operation in operations {
-        let operation = negative_index::resolved(operation, &result);
-        let (source, given) = match &operation {
+        let operation = negative_index::resolve(operation, &result);
+        let (source, literal) = match &operation {
             PatchOperation::Copy(CopyOperation { from, .. }) | PatchOperation::Move(MoveOperation { from, .. }) => {
                 (from.resolve(&result).ok(), None)
             }
@@ -51,29 +53,30 @@ pub(super) fn apply(object: &piecework_json::Value, patch: piecework_json::Value
             PatchOperation::Remove(_) | PatchOperation::Test(_) => (None, None),
         };
         copied += source.map_or(0, |source| source.to_string().len());
-        if copied > MAXIMUM_COPIED_BYTES {
-            let message = format!("Request entity too large: the copy operations of the patch add more than {MAXIMUM_COPIED_BYTES} bytes");
+        if copied > MAX_COPIED_BYTES {
+            let message = format!("Request entity too large: the copy operations of the patch add more than {MAX_COPIED_BYTES} bytes");
             return Err(Status::failure(413, "RequestEntityTooLarge", message));
         }
-        if source.or(given).is_some_and(|value| operation.path().count() + depth(value) > MAXIMUM_DEPTH) {
-            return Err(Status::bad_request(format!("the patch nests values more than {MAXIMUM_DEPTH} deep")));
+        if source.or(literal).is_some_and(|value| operation.path().count() + depth(value) > MAX_DEPTH) {
+            return Err(Status::bad_request(format!("the patch nests values more than {MAX_DEPTH} deep")));
         }
-        shifted = shifted.saturating_add(neighbours(&operation, &result));
-        if shifted > MAXIMUM_SHIFTED_ELEMENTS {
+        shifted = shifted.saturating_add(shift_cost(&operation, &result));
+        if shifted > MAX_SHIFTED_ELEMENTS {
             let message = "Request entity too large: the operations of the patch move too many elements of lists";
             return Err(Status::failure(413, "RequestEntityTooLarge", message));
         }
-        if expects_nothing(&operation, &result) {
+        if is_null_test_of_absent_field(&operation, &result) {
             continue;
         }
         let operation = match operation {
-            // Upstream's library sets a field that is not there yet; patches that set a default rely on it.
-            PatchOperation::Replace(replace) if is_free(&replace.path, &result) => {
+            // Upstream lets `replace` add a missing field, and patches that set a default rely on
+            // it.
+            PatchOperation::Replace(replace) if is_absent_field(&replace.path, &result) => {
                 PatchOperation::Add(AddOperation { path: replace.path, value: replace.value })
             }
             operation => operation,
         };
-        perform(&mut result, operation).map_err(|error| Status::patch_rejected(error.to_string()))?;
+        apply_operation(&mut result, operation).map_err(|error| Status::patch_rejected(error.to_string()))?;
     }
     Ok(result.into())
 }
@@ -86,34 +89,34 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// On failure the document may be half changed.
-fn perform(document: &mut Value, operation: PatchOperation) -> Result<(), PatchError> {
+/// Applies one operation. On failure the document may be partially modified.
+fn apply_operation(document: &mut Value, operation: PatchOperation) -> Result<(), PatchError> {
     if let PatchOperation::Move(moved) = &operation
-        && negative_index::used_by(&moved.path)
+        && negative_index::is_used_in(&moved.path)
         && let Ok(value) = moved.from.resolve(document).cloned()
     {
         let (removal, addition) = (RemoveOperation { path: moved.from.clone() }, AddOperation { path: moved.path.clone(), value });
         json_patch::patch_unsafe(document, &[PatchOperation::Remove(removal)])?;
-        return perform(document, negative_index::resolved(PatchOperation::Add(addition), document));
+        return apply_operation(document, negative_index::resolve(PatchOperation::Add(addition), document));
     }
     json_patch::patch_unsafe(document, &[operation])
 }
 
-/// Whether this is a test for null of a field that its object does not have. It passes, unlike what RFC 6902 says: patches for Kubernetes
-/// rely on it.
-fn expects_nothing(operation: &PatchOperation, document: &Value) -> bool {
+/// Returns true for a `test` that compares an absent field to null. Contrary to RFC 6902 it passes,
+/// which Kubernetes patches rely on.
+fn is_null_test_of_absent_field(operation: &PatchOperation, document: &Value) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
-    test.value.is_null() && is_free(&test.path, document)
+    test.value.is_null() && is_absent_field(&test.path, document)
 }
 
-/// The object is there, and has no such field.
-fn is_free(path: &Pointer, document: &Value) -> bool {
+/// Returns true if the parent object exists but lacks the field.
+fn is_absent_field(path: &Pointer, document: &Value) -> bool {
     let parent = path.parent().and_then(|parent| parent.resolve(document).ok());
     parent.is_some_and(Value::is_object) && path.resolve(document).is_err()
 }
 
-/// How many elements lie in the lists that an operation puts something into or takes something out of.
-fn neighbours(operation: &PatchOperation, document: &Value) -> usize {
+/// Returns the total length of the lists that an operation inserts into or removes from.
+fn shift_cost(operation: &PatchOperation, document: &Value) -> usize {
     let list = |path: &Pointer| {
         let parent = path.parent().and_then(|parent| parent.resolve(document).ok());
         parent.and_then(Value::as_array).map_or(0, Vec::len)

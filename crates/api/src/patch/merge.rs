@@ -1,6 +1,4 @@
-//! JSON merge patch (RFC 7396).
-//!
-//! In: a value and a patch. Out: the value, changed. Never: a copy of a part that the patch does not name.
+//! JSON merge patch (RFC 7396), applied in place without copying untouched subtrees.
 
 use piecework_json::{Map, Value};
 

@@ -1,6 +1,6 @@
-//! The patch types (spec/api.md 6.9): JSON patch, merge patch, strategic merge patch.
-//! In: an object and a patch as values. Out: the patched object (unknown fields in it are for `decode` to report), or a finished Status.
-//! Never: I/O, output that grows beyond a bound of the input (JSON patch copies are metered).
+//! JSON patch, merge patch and strategic merge patch (spec/api.md 6.9).
+//!
+//! Unknown fields stay in the result so that `decode` can report them.
 
 mod json;
 mod merge;
@@ -17,9 +17,9 @@ use piecework_json::Value;
 
 use crate::{decode::json_kind, schema, status::Status};
 
-pub use json::{MAXIMUM_COPIED_BYTES, MAXIMUM_OPERATIONS};
+pub use json::{MAX_COPIED_BYTES, MAX_OPERATIONS};
 
-/// Chosen by the request's Content-Type.
+/// The patch format, selected by the request's `Content-Type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PatchType {
     /// RFC 6902.
@@ -30,14 +30,17 @@ pub enum PatchType {
     StrategicMerge,
 }
 
-/// Applies `patch` to `object` of schema type `definition`. Errors are finished Statuses (400 malformed, 422 with cause
-/// UnexpectedServerResponse for JSON-patch operations that fail, 413 for too many operations, 415 for a strategic merge patch of a type
-/// without a schema).
+/// Applies `patch` to `object`, whose schema type is `definition`.
+///
+/// # Errors
+///
+/// Returns a 400 status for a malformed patch, 413 if it exceeds a size limit, 415 for a strategic
+/// merge without a schema, and 422 if a JSON patch operation fails.
 pub fn apply(definition: &str, mut object: Value, kind: PatchType, patch: Value) -> Result<Value, Status> {
     match kind {
         PatchType::Json => json::apply(&object, patch),
         PatchType::Merge => {
-            require_object(&patch).map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
+            require_object(&patch).map_err(|error| Status::bad_request(format!("error decoding patch: {error}")))?;
             merge::apply(&mut object, &patch);
             Ok(object)
         }
@@ -53,10 +56,10 @@ pub fn apply(definition: &str, mut object: Value, kind: PatchType, patch: Value)
 }
 
 fn require_object(patch: &Value) -> Result<(), String> {
-    if patch.is_object() { Ok(()) } else { Err(wrong_type(patch, "map[string]interface {}")) }
+    if patch.is_object() { Ok(()) } else { Err(type_mismatch(patch, "map[string]interface {}")) }
 }
 
-/// What upstream's clients hear when JSON is of another type than it has to be.
-fn wrong_type(value: &Value, expected: &str) -> String {
+/// Formats a JSON type mismatch in upstream's wording.
+fn type_mismatch(value: &Value, expected: &str) -> String {
     format!("json: cannot unmarshal {} into Go value of type {expected}", json_kind(value))
 }

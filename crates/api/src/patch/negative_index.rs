@@ -1,7 +1,7 @@
-//! List elements counted from the end: `/spec/tolerations/-1` is the last one. RFC 6902 does not know them, the API server's patches always
-//! have.
+//! Resolves negative list indices in JSON patch paths, where `/spec/tolerations/-1` is the last
+//! element.
 //!
-//! In: an operation and the object that it is for. Out: the same operation in the words of the RFC. Never: changes the object.
+//! This is a Kubernetes extension to RFC 6902.
 
 use json_patch::{
     PatchOperation,
@@ -9,48 +9,49 @@ use json_patch::{
 };
 use serde_json::Value;
 
-/// Whether a path may have such an element; the hyphen alone is the RFC's own word for the place after the last one.
-pub(super) fn used_by(path: &Pointer) -> bool {
-    path.tokens().any(|token| steps_back(&token).is_some())
+/// Returns true if the path may contain a negative index. A lone `-` is the standard append
+/// position.
+pub(super) fn is_used_in(path: &Pointer) -> bool {
+    path.tokens().any(|token| offset_from_end(&token).is_some())
 }
 
-fn steps_back(token: &Token<'_>) -> Option<usize> {
+fn offset_from_end(token: &Token<'_>) -> Option<usize> {
     token.encoded().strip_prefix('-').filter(|digits| !digits.starts_with('+')).and_then(|digits| digits.parse().ok())
 }
 
-/// What the operation does to `document`, without counting back. The `path` of a move is about the object after its removal, and is left
-/// alone.
-pub(super) fn resolved(mut operation: PatchOperation, document: &Value) -> PatchOperation {
-    let present = |path: &mut PointerBuf| *path = absolute(path, document, 0);
-    // What is added may come after all that is there, so it has one place more.
-    let new = |path: &mut PointerBuf| *path = absolute(path, document, 1);
+/// Rewrites an operation to use absolute indices. The `path` of a move is left as is, because it
+/// refers to the document after the removal.
+pub(super) fn resolve(mut operation: PatchOperation, document: &Value) -> PatchOperation {
+    let resolve_existing = |path: &mut PointerBuf| *path = to_absolute(path, document, 0);
+    // An insert has one extra position, past the last element.
+    let resolve_insertion = |path: &mut PointerBuf| *path = to_absolute(path, document, 1);
     match &mut operation {
-        PatchOperation::Add(add) => new(&mut add.path),
-        PatchOperation::Remove(remove) => present(&mut remove.path),
-        PatchOperation::Replace(replace) => present(&mut replace.path),
-        PatchOperation::Test(test) => present(&mut test.path),
-        PatchOperation::Move(moved) => present(&mut moved.from),
+        PatchOperation::Add(add) => resolve_insertion(&mut add.path),
+        PatchOperation::Remove(remove) => resolve_existing(&mut remove.path),
+        PatchOperation::Replace(replace) => resolve_existing(&mut replace.path),
+        PatchOperation::Test(test) => resolve_existing(&mut test.path),
+        PatchOperation::Move(moved) => resolve_existing(&mut moved.from),
         PatchOperation::Copy(copy) => {
-            present(&mut copy.from);
-            new(&mut copy.path);
+            resolve_existing(&mut copy.from);
+            resolve_insertion(&mut copy.path);
         }
     }
     operation
 }
 
-/// `places_more`: how many places the list that the path ends in has beside its elements. What leads out of a list stays as it is, and
-/// fails.
-fn absolute(path: &Pointer, document: &Value, places_more: usize) -> PointerBuf {
-    if !used_by(path) {
+/// Resolves the negative indices in `path`. `extra_slots` is added to the length of the final list.
+/// Out-of-range indices are kept, so the operation fails.
+fn to_absolute(path: &Pointer, document: &Value, extra_slots: usize) -> PointerBuf {
+    if !is_used_in(path) {
         return path.to_buf();
     }
     let last = path.count().saturating_sub(1);
-    let (mut here, mut tokens) = (Some(document), Vec::new());
+    let (mut current, mut tokens) = (Some(document), Vec::new());
     for (depth, token) in path.tokens().enumerate() {
-        let places = here.and_then(Value::as_array).map(|list| if depth == last { list.len() + places_more } else { list.len() });
-        let place = places.zip(steps_back(&token)).and_then(|(places, back)| places.checked_sub(back));
-        let token = place.map_or_else(|| token.into_owned(), Token::from);
-        here = here.and_then(|value| match value {
+        let length = current.and_then(Value::as_array).map(|list| if depth == last { list.len() + extra_slots } else { list.len() });
+        let position = length.zip(offset_from_end(&token)).and_then(|(length, offset)| length.checked_sub(offset));
+        let token = position.map_or_else(|| token.into_owned(), Token::from);
+        current = current.and_then(|value| match value {
             Value::Array(list) => token.encoded().parse().ok().and_then(|index: usize| list.get(index)),
             Value::Object(map) => map.get(token.decoded().as_ref()),
             _ => None,

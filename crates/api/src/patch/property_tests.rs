@@ -1,4 +1,4 @@
-//! Laws of patches over arbitrary objects.
+//! Property tests for patches.
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Map, Value, json};
@@ -8,7 +8,7 @@ use super::*;
 
 const POD: &str = "io.k8s.api.core.v1.Pod";
 
-/// Objects with the names and merge keys of a Pod, and directives in the wrong and in the right places.
+/// Generates objects with Pod field names and merge keys, and both valid and misplaced directives.
 fn pod_like() -> impl Strategy<Value = Value> {
     let names = prop::sample::select(vec![
         "metadata",
@@ -98,8 +98,8 @@ proptest! {
         };
         prop_assert_eq!(sorted(&arranged), sorted(&elements));
         // The elements of the patch follow its order.
-        let places = order::places(&patch);
-        let ranks: Vec<usize> = arranged.iter().filter_map(|e| places.get(order::identity(e, key)?.as_str()).copied()).collect();
+        let positions = order::positions(&patch);
+        let ranks: Vec<usize> = arranged.iter().filter_map(|e| positions.get(order::identity(e, key)?.as_str()).copied()).collect();
         prop_assert!(ranks.is_sorted());
     }
 }

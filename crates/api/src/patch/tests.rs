@@ -1,4 +1,5 @@
-//! Cases of each patch type as rows: (name, object, patch, result or a part of the error).
+//! Table tests for each patch type. Rows are (name, definition, object, patch, result or error
+//! substring).
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Value, json};
@@ -16,7 +17,7 @@ fn check(kind: PatchType, rows: Vec<Row>) {
         let before = object.clone();
         match (apply(definition, object.clone(), kind, patch), expected) {
             (Ok(result), Ok(expected)) => {
-                // Compared as text, because the order of list elements and of keys counts.
+                // Compare as strings because element and key order matter.
                 assert_eq!(result.to_string(), expected.to_string(), "{name}");
             }
             (Err(status), Err(part)) => {
@@ -34,7 +35,7 @@ fn pod(spec: Value) -> Value {
 }
 
 #[test]
-fn a_new_list_keeps_elements_with_one_key() {
+fn new_list_keeps_duplicate_keys() {
     let ports = json!([{"port": 53, "protocol": "TCP"}, {"port": 80}, {"port": 53, "protocol": "UDP"}]);
     let mut replacing = ports.clone();
     replacing.as_array_mut().unwrap().push(json!({"$patch": "replace"}));
@@ -181,14 +182,14 @@ fn strategic_merge_of_lists() {
                 Ok(pod(json!({"containers": [{"name": "s"}, {"name": "a"}, {"name": "t"}, {"name": "b", "image": "2"}]}))),
             ),
             (
-                "an element outside of the order",
+                "an element missing from $setElementOrder",
                 POD,
                 two(),
                 pod(json!({"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "b"}]})),
                 Err("$setElementOrder/containers"),
             ),
             (
-                "elements in another order than the order",
+                "elements contradict $setElementOrder",
                 POD,
                 two(),
                 pod(json!({"$setElementOrder/containers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "b"}, {"name": "a"}]})),
@@ -201,7 +202,7 @@ fn strategic_merge_of_lists() {
                 pod(json!({"containers": [{"$patch": "delete", "name": "a"}]})),
                 Ok(pod(json!({"containers": [{"name": "b", "image": "1"}]}))),
             ),
-            ("$patch delete of what is not there", POD, two(), pod(json!({"containers": [{"$patch": "delete", "name": "z"}]})), Ok(two())),
+            ("$patch delete of a missing element", POD, two(), pod(json!({"containers": [{"$patch": "delete", "name": "z"}]})), Ok(two())),
             (
                 "$patch delete without key",
                 POD,
@@ -330,7 +331,7 @@ fn strategic_merge_of_scalar_lists() {
                 Err("$setElementOrder/finalizers"),
             ),
             ("a map among scalars", POD, meta(json!(["a"])), meta(json!([{"x": 1}])), Err("expected a scalar")),
-            // How owner references are taken off dependents (spec/api.md 6.6).
+            // This is how owner references are removed from dependents (spec/api.md 6.6).
             (
                 "owner reference removed by uid",
                 POD,
@@ -407,8 +408,8 @@ fn json_patch_operations() {
 }
 
 #[test]
-fn json_patches_count_from_the_end_of_a_list() {
-    // (operation, the list [1, 2, 3] afterwards; None: refused)
+fn json_patch_supports_negative_indices() {
+    // (operation on [1, 2, 3], resulting list or None if rejected)
     let rows = [
         (json!({"op": "remove", "path": "/l/-1"}), Some(json!([1, 2]))),
         (json!({"op": "remove", "path": "/l/-3"}), Some(json!([2, 3]))),
@@ -427,7 +428,7 @@ fn json_patches_count_from_the_end_of_a_list() {
         let patched = apply(JOB, json!({"l": [1, 2, 3]}), PatchType::Json, json!([operation]));
         assert_eq!(patched.ok(), expected.map(|list| json!({"l": list})), "{operation}");
     }
-    // In the middle of a path, and not where a key only looks like one.
+    // Negative indices also work mid-path, but a map key "-1" is literal.
     let object = json!({"spec": {"-1": "key", "volumes": [{"name": "a"}, {"name": "b"}]}});
     let patch = json!([{"op": "replace", "path": "/spec/volumes/-1/name", "value": "c"}, {"op": "remove", "path": "/spec/-1"}]);
     assert_eq!(apply(JOB, object.clone(), PatchType::Json, patch).unwrap(), json!({"spec": {"volumes": [{"name": "a"}, {"name": "c"}]}}));
@@ -437,12 +438,12 @@ fn json_patches_count_from_the_end_of_a_list() {
 fn json_patch_is_bounded() {
     let operation = json!({"op": "test", "path": "/a", "value": 1});
     let many = |count: usize| Value::Array(vec![operation.clone(); count]);
-    assert!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAXIMUM_OPERATIONS)).is_ok());
-    assert_eq!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAXIMUM_OPERATIONS + 1)).unwrap_err().code, 413);
+    assert!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAX_OPERATIONS)).is_ok());
+    assert_eq!(apply(JOB, json!({"a": 1}), PatchType::Json, many(MAX_OPERATIONS + 1)).unwrap_err().code, 413);
     // Each copy doubles the object: 40 of them would need a terabyte.
     let doubling: Vec<Value> = (0..40).map(|i| json!({"op": "copy", "from": "", "path": format!("/c{i}")})).collect();
     assert_eq!(apply(JOB, json!({"a": "x".repeat(100)}), PatchType::Json, Value::Array(doubling)).unwrap_err().code, 413);
-    // Each removal pushes all the others aside.
+    // Each removal shifts all remaining elements.
     let removals = |count: usize| Value::Array((0..count).map(|_| json!({"op": "remove", "path": "/l/0"})).collect());
     let list = |count: usize| json!({"l": vec![0; count]});
     assert!(apply(JOB, list(1000), PatchType::Json, removals(1000)).is_ok());

@@ -1,7 +1,5 @@
-//! Durations: read in Go's notation (`1h30m`, `1.5s`), printed as kubectl does (spec/api.md 5, last cell rule).
-//!
-//! In: what people and clients write; whole seconds. Out: a duration; the short text of the Age and Duration columns.
-//! Never: a float; a rule about how long one may be; the current time (callers subtract).
+//! Parses Go durations (`1h30m`, `1.5s`) and formats durations as kubectl does (spec/api.md 5),
+//! using only integer arithmetic.
 
 use jiff::SignedDuration;
 
@@ -17,7 +15,7 @@ const UNITS: &[(&str, i128)] = &[
     ("m", 60 * NANOSECONDS),
     ("h", 3600 * NANOSECONDS),
 ];
-/// Digits of a fraction beyond these are below a nanosecond of any unit.
+/// Further fractional digits are below one nanosecond in every unit.
 const FRACTION_DIGITS: usize = 18;
 
 const MINUTE: i64 = 60;
@@ -25,7 +23,7 @@ const HOUR: i64 = 60 * MINUTE;
 const DAY: i64 = 24 * HOUR;
 const YEAR: i64 = 365 * DAY;
 
-/// Sums of numbers and units, or a bare `0`. Longer ones than Go's, which end after 292 years, are read too.
+/// Parses a Go duration, including values beyond Go's limit of 292 years.
 pub fn parse(text: &str) -> Option<SignedDuration> {
     let (sign, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (-1, rest),
@@ -39,25 +37,25 @@ pub fn parse(text: &str) -> Option<SignedDuration> {
     }
     let mut total: i128 = 0;
     while !rest.is_empty() {
-        let (whole, after) = digits(rest);
-        let (fraction, after) = after.strip_prefix('.').map_or(("", after), digits);
+        let (whole, after) = split_digits(rest);
+        let (fraction, after) = after.strip_prefix('.').map_or(("", after), split_digits);
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
         let end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
         let size = UNITS.iter().find(|(name, _)| *name == &after[..end])?.1;
-        total = total.checked_add(amount(whole, fraction, size)?)?;
+        total = total.checked_add(to_nanos(whole, fraction, size)?)?;
         rest = &after[end..];
     }
     SignedDuration::try_from_nanos_i128(sign * total)
 }
 
-/// Why a text is no duration, as Go says it.
-pub fn fault(text: &str) -> String {
+/// Returns Go's error message for an invalid duration.
+pub fn error_message(text: &str) -> String {
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     loop {
-        let (whole, after) = digits(rest);
-        let (fraction, after) = after.strip_prefix('.').map_or(("", after), digits);
+        let (whole, after) = split_digits(rest);
+        let (fraction, after) = after.strip_prefix('.').map_or(("", after), split_digits);
         if whole.is_empty() && fraction.is_empty() {
             return format!("time: invalid duration {text:?}");
         }
@@ -70,11 +68,11 @@ pub fn fault(text: &str) -> String {
     }
 }
 
-fn digits(text: &str) -> (&str, &str) {
+fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-fn amount(whole: &str, fraction: &str, size: i128) -> Option<i128> {
+fn to_nanos(whole: &str, fraction: &str, size: i128) -> Option<i128> {
     let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let fraction = &fraction[..fraction.len().min(FRACTION_DIGITS)];
     let part: i128 = if fraction.is_empty() { 0 } else { fraction.parse().ok()? };
@@ -82,25 +80,25 @@ fn amount(whole: &str, fraction: &str, size: i128) -> Option<i128> {
     Some(i128::from(whole) * size + part * size / scale)
 }
 
-/// Whole seconds to `65s`, `4m20s`, `3h`, `2d` ...; `<invalid>` when more than one second in the future.
-pub fn human(seconds: i64) -> String {
+/// Formats seconds as `65s`, `4m20s`, `3h` or `2d`. Values below -1 give `<invalid>`.
+pub fn format_human(seconds: i64) -> String {
     match seconds {
         ..=-2 => "<invalid>".into(),
         -1 => "0s".into(),
         s if s < 2 * MINUTE => format!("{s}s"),
-        s if s < 10 * MINUTE => pair(s, MINUTE, "m", 1, "s"),
+        s if s < 10 * MINUTE => format_two_units(s, MINUTE, "m", 1, "s"),
         s if s < 3 * HOUR => format!("{}m", s / MINUTE),
-        s if s < 8 * HOUR => pair(s, HOUR, "h", MINUTE, "m"),
+        s if s < 8 * HOUR => format_two_units(s, HOUR, "h", MINUTE, "m"),
         s if s < 48 * HOUR => format!("{}h", s / HOUR),
-        s if s < 8 * DAY => pair(s, DAY, "d", HOUR, "h"),
+        s if s < 8 * DAY => format_two_units(s, DAY, "d", HOUR, "h"),
         s if s < 2 * YEAR => format!("{}d", s / DAY),
-        s if s < 8 * YEAR => pair(s, YEAR, "y", DAY, "d"),
+        s if s < 8 * YEAR => format_two_units(s, YEAR, "y", DAY, "d"),
         s => format!("{}y", s / YEAR),
     }
 }
 
-/// Two units, the smaller left out when it is zero.
-fn pair(seconds: i64, big: i64, big_name: &str, small: i64, small_name: &str) -> String {
+/// Formats two units, omitting the smaller if it is zero.
+fn format_two_units(seconds: i64, big: i64, big_name: &str, small: i64, small_name: &str) -> String {
     match seconds % big / small {
         0 => format!("{}{big_name}", seconds / big),
         rest => format!("{}{big_name}{rest}{small_name}", seconds / big),
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_go_reads() {
+    fn parses_go_durations() {
         for (text, nanoseconds) in [
             ("0", 0),
             ("-0", 0),
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn cases() {
+    fn formats_like_kubectl() {
         for (seconds, text) in [
             (-2, "<invalid>"),
             (-1, "0s"),
@@ -166,13 +164,13 @@ mod tests {
             (8 * YEAR, "8y"),
             (20 * YEAR + 100 * DAY, "20y"),
         ] {
-            assert_eq!(human(seconds), text, "{seconds}");
+            assert_eq!(format_human(seconds), text, "{seconds}");
         }
     }
 
     #[test]
-    fn what_is_wrong() {
-        for (text, why) in [
+    fn errors_match_go() {
+        for (text, expected) in [
             ("invalid", r#"invalid duration "invalid""#),
             (".s", r#"invalid duration ".s""#),
             ("5", r#"missing unit in duration "5""#),
@@ -180,7 +178,7 @@ mod tests {
             ("5d", r#"unknown unit "d" in duration "5d""#),
             ("1h5 s", r#"unknown unit " s" in duration "1h5 s""#),
         ] {
-            assert_eq!(fault(text), format!("time: {why}"));
+            assert_eq!(error_message(text), format!("time: {expected}"));
         }
     }
 }

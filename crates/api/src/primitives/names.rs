@@ -1,19 +1,20 @@
-//! Names: DNS subdomains and labels, qualified names, generated names (spec/api.md 6.1).
+//! Name validation and generation (spec/api.md 6.1).
 //!
-//! In: texts. Out: nothing when they fit, else the sentence that tells the rule. Never: randomness (the indexes are an argument).
+//! Each validator returns one message per violated rule, or an empty list for a valid name.
 
-/// The alphabet of generated suffixes: no vowels, nothing easily mistaken.
+/// Alphabet of generated suffixes, without vowels or easily confused characters.
 pub const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
-/// Bytes of a generated name that come from the base; five random ones follow, 63 in all.
+/// Maximum prefix length of a generated name, leaving five of 63 bytes for the suffix.
 pub const GENERATED_BASE_BYTES: usize = 58;
-/// Longest DNS label, qualified-name part and label value, in bytes.
-pub const LABEL_BYTES: usize = 63;
-/// Longest DNS subdomain, in bytes.
-pub const SUBDOMAIN_BYTES: usize = 253;
+/// Maximum length of a DNS label, qualified name part or label value.
+pub const MAX_LABEL_BYTES: usize = 63;
+/// Maximum length of a DNS subdomain.
+pub const MAX_SUBDOMAIN_BYTES: usize = 253;
 
-/// `base` cut to 58 bytes plus five characters chosen by `random` (each index < 27). Never cuts inside a character.
+/// Generates a name from `base`, truncated to 58 bytes at a character boundary, and five suffix
+/// characters selected by `random`.
 pub fn generate(base: &str, random: [u8; 5]) -> String {
-    let mut name = crate::text::cut(base, GENERATED_BASE_BYTES).to_owned();
+    let mut name = crate::text::truncate(base, GENERATED_BASE_BYTES).to_owned();
     name.extend(random.iter().map(|i| SUFFIX_ALPHABET[*i as usize % SUFFIX_ALPHABET.len()] as char));
     name
 }
@@ -35,9 +36,9 @@ fn too_long(limit: usize) -> String {
 
 fn is_label(text: &str) -> bool {
     let bytes = text.as_bytes();
-    let edge = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if edge(*first) && edge(*last))
-        && bytes.iter().all(|b| edge(*b) || *b == b'-')
+    let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    matches!((bytes.first(), bytes.last()), (Some(first), Some(last)) if is_alphanumeric(*first) && is_alphanumeric(*last))
+        && bytes.iter().all(|b| is_alphanumeric(*b) || *b == b'-')
 }
 
 fn is_qualified_part(text: &str) -> bool {
@@ -46,41 +47,42 @@ fn is_qualified_part(text: &str) -> bool {
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
-/// What is wrong with `text` as a DNS-1123 label (at most 63 bytes).
+/// Validates a DNS-1123 label (at most 63 bytes).
 pub fn dns_label(text: &str) -> Vec<String> {
-    let mut wrong = vec![];
-    if text.len() > LABEL_BYTES {
-        wrong.push(too_long(LABEL_BYTES));
+    let mut errors = vec![];
+    if text.len() > MAX_LABEL_BYTES {
+        errors.push(too_long(MAX_LABEL_BYTES));
     }
     if !is_label(text) {
-        wrong.push(if text.split('.').all(is_label) { "must not contain dots".into() } else { LABEL_RULE.into() });
+        errors.push(if text.split('.').all(is_label) { "must not contain dots".into() } else { LABEL_RULE.into() });
     }
-    wrong
+    errors
 }
 
-/// What is wrong with `text` as a DNS-1123 subdomain (at most 253 bytes).
+/// Validates a DNS-1123 subdomain (at most 253 bytes).
 pub fn dns_subdomain(text: &str) -> Vec<String> {
-    let mut wrong = vec![];
-    if text.len() > SUBDOMAIN_BYTES {
-        wrong.push(too_long(SUBDOMAIN_BYTES));
+    let mut errors = vec![];
+    if text.len() > MAX_SUBDOMAIN_BYTES {
+        errors.push(too_long(MAX_SUBDOMAIN_BYTES));
     }
     if !text.split('.').all(is_label) {
-        wrong.push(SUBDOMAIN_RULE.into());
+        errors.push(SUBDOMAIN_RULE.into());
     }
-    wrong
+    errors
 }
 
-/// What is wrong with `text` as a qualified name, `[prefix/]name` (label keys, finalizers, condition types).
+/// Validates a qualified name, `[prefix/]name`, as used for label keys, finalizers and condition
+/// types.
 pub fn qualified_name(text: &str) -> Vec<String> {
-    let mut wrong = vec![];
+    let mut errors = vec![];
     let parts: Vec<&str> = text.split('/').collect();
     let name = match parts.as_slice() {
         [name] => *name,
         [prefix, name] => {
             if prefix.is_empty() {
-                wrong.push("prefix part must be non-empty".into());
+                errors.push("prefix part must be non-empty".into());
             } else {
-                wrong.extend(dns_subdomain(prefix).into_iter().map(|w| format!("prefix part {w}")));
+                errors.extend(dns_subdomain(prefix).into_iter().map(|error| format!("prefix part {error}")));
             }
             *name
         }
@@ -91,29 +93,29 @@ pub fn qualified_name(text: &str) -> Vec<String> {
         }
     };
     if name.is_empty() {
-        wrong.push("name part must be non-empty".into());
-    } else if name.len() > LABEL_BYTES {
-        wrong.push(format!("name part {}", too_long(LABEL_BYTES)));
+        errors.push("name part must be non-empty".into());
+    } else if name.len() > MAX_LABEL_BYTES {
+        errors.push(format!("name part {}", too_long(MAX_LABEL_BYTES)));
     }
     if !is_qualified_part(name) {
-        wrong.push(format!("name part {QUALIFIED_RULE}"));
+        errors.push(format!("name part {QUALIFIED_RULE}"));
     }
-    wrong
+    errors
 }
 
-/// What is wrong with `text` as a label value (at most 63 bytes, may be empty).
+/// Validates a label value (at most 63 bytes, may be empty).
 pub fn label_value(text: &str) -> Vec<String> {
-    let mut wrong = vec![];
-    if text.len() > LABEL_BYTES {
-        wrong.push(too_long(LABEL_BYTES));
+    let mut errors = vec![];
+    if text.len() > MAX_LABEL_BYTES {
+        errors.push(too_long(MAX_LABEL_BYTES));
     }
     if !text.is_empty() && !is_qualified_part(text) {
-        wrong.push(LABEL_VALUE_RULE.into());
+        errors.push(LABEL_VALUE_RULE.into());
     }
-    wrong
+    errors
 }
 
-/// A name that only has to fit into a path: what roles and bindings have.
+/// Validates a name that only needs to be a URL path segment, as for roles and bindings.
 pub fn path_segment(text: &str) -> Vec<String> {
     match text {
         "." | ".." => vec![format!("may not be '{text}'")],
@@ -121,7 +123,7 @@ pub fn path_segment(text: &str) -> Vec<String> {
     }
 }
 
-/// What is wrong with `text` as the name of an environment variable: any printable ASCII character except `=` (KEP-4369).
+/// Validates an environment variable name: printable ASCII except `=` (KEP-4369).
 pub fn environment_name(text: &str) -> Vec<String> {
     if !text.is_empty() && text.bytes().all(|b| (b' '..=b'~').contains(&b) && b != b'=') {
         return vec![];
@@ -129,26 +131,26 @@ pub fn environment_name(text: &str) -> Vec<String> {
     vec!["a valid environment variable name must consist only of printable ASCII characters other than '='".into()]
 }
 
-/// What is wrong with `text` as a key of a ConfigMap or Secret: also a file name, so no path.
+/// Validates a ConfigMap or Secret key, which must be usable as a file name.
 pub fn config_key(text: &str) -> Vec<String> {
-    let mut wrong = vec![];
-    if text.len() > SUBDOMAIN_BYTES {
-        wrong.push(too_long(SUBDOMAIN_BYTES));
+    let mut errors = vec![];
+    if text.len() > MAX_SUBDOMAIN_BYTES {
+        errors.push(too_long(MAX_SUBDOMAIN_BYTES));
     }
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.')) {
-        wrong.push(
+        errors.push(
             "a valid config key must consist of alphanumeric characters, '-', '_' or '.' (e.g. 'key.name',  or 'KEY_NAME',  or 'key-name', \
              regex used for validation is '[-._a-zA-Z0-9]+')"
                 .into(),
         );
     }
     match text {
-        "." => wrong.push("must not be '.'".into()),
-        ".." => wrong.push("must not be '..'".into()),
-        text if text.starts_with("..") => wrong.push("must not start with '..'".into()),
+        "." => errors.push("must not be '.'".into()),
+        ".." => errors.push("must not be '..'".into()),
+        text if text.starts_with("..") => errors.push("must not start with '..'".into()),
         _ => {}
     }
-    wrong
+    errors
 }
 
 #[cfg(test)]
@@ -157,7 +159,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn tables() {
+    fn validates_names() {
         let long_label = "a".repeat(64);
         let long_domain = format!("{}.{}", "a".repeat(63), "b".repeat(190));
         type Rule = fn(&str) -> Vec<String>;
@@ -188,7 +190,7 @@ mod tests {
         #[test]
         fn a_generated_name_fits_a_label(base in "[a-z]([-a-z0-9]{0,80}[a-z0-9])?", random in proptest::array::uniform5(any::<u8>())) {
             let name = generate(&base, random);
-            prop_assert!(name.len() <= LABEL_BYTES);
+            prop_assert!(name.len() <= MAX_LABEL_BYTES);
             prop_assert!(dns_label(&name).is_empty());
         }
         #[test]

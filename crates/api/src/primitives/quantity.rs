@@ -1,6 +1,5 @@
-//! Resource quantities: `100m`, `1.5Gi`, `2e3` (API reference, Quantity). Exact arithmetic, canonical printing.
-//!
-//! In: the text of a quantity. Out: a number of billionths, or the canonical text. Never: floating point.
+//! Resource quantities such as `100m`, `1.5Gi` and `2e3`, with exact integer arithmetic and
+//! canonical formatting (API reference, Quantity).
 
 use std::{borrow::Cow, fmt};
 
@@ -13,12 +12,12 @@ pub struct Quantity {
 const NANO: i128 = 1_000_000_000;
 const MICRO: i128 = 1_000_000;
 const CAP: i128 = i64::MAX as i128 * NANO;
-/// Longest text looked at; more digits could not change a capped value.
+/// Maximum input length. More digits could not change a capped value.
 const MAX_TEXT_BYTES: usize = 64;
 
-/// How a quantity was spelled; the canonical form keeps it.
+/// The suffix style of a quantity, which its canonical form preserves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Family {
+enum Format {
     Decimal,
     Binary,
     Exponent,
@@ -35,7 +34,7 @@ pub enum QuantityError {
 const DECIMAL: &[(&str, i32)] = &[("n", -9), ("u", -6), ("m", -3), ("", 0), ("k", 3), ("M", 6), ("G", 9), ("T", 12), ("P", 15), ("E", 18)];
 const BINARY: &[(&str, u32)] = &[("Ki", 10), ("Mi", 20), ("Gi", 30), ("Ti", 40), ("Pi", 50), ("Ei", 60)];
 
-fn parse(text: &str) -> Result<(Quantity, Family), QuantityError> {
+fn parse(text: &str) -> Result<(Quantity, Format), QuantityError> {
     if text.is_empty() || text.len() > MAX_TEXT_BYTES {
         return Err(QuantityError::Malformed);
     }
@@ -50,34 +49,34 @@ fn parse(text: &str) -> Result<(Quantity, Family), QuantityError> {
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return Err(QuantityError::Malformed);
     }
-    let (exponent, shift, family) = scale(suffix).ok_or(QuantityError::Malformed)?;
+    let (exponent, shift, format) = parse_suffix(suffix).ok_or(QuantityError::Malformed)?;
     // digits * 10^(exponent - fraction digits + 9) * 2^shift billionths
     let digits = if fraction.is_empty() { Cow::Borrowed(whole) } else { Cow::Owned(format!("{whole}{fraction}")) };
     let power = exponent - fraction.len() as i32 + 9;
-    let nano = scaled(digits.trim_start_matches('0'), power, shift);
-    Ok((Quantity { nano: if negative { -nano } else { nano } }, family))
+    let nano = scale_digits(digits.trim_start_matches('0'), power, shift);
+    Ok((Quantity { nano: if negative { -nano } else { nano } }, format))
 }
 
-/// (decimal exponent, binary shift, family) of a suffix.
-fn scale(suffix: &str) -> Option<(i32, u32, Family)> {
+/// Parses a suffix into its decimal exponent, binary shift and format.
+fn parse_suffix(suffix: &str) -> Option<(i32, u32, Format)> {
     if let Some((_, exponent)) = DECIMAL.iter().find(|(name, _)| *name == suffix) {
-        return Some((*exponent, 0, Family::Decimal));
+        return Some((*exponent, 0, Format::Decimal));
     }
     if let Some((_, shift)) = BINARY.iter().find(|(name, _)| *name == suffix) {
-        return Some((0, *shift, Family::Binary));
+        return Some((0, *shift, Format::Binary));
     }
     let digits = suffix.strip_prefix(['e', 'E'])?;
     let unsigned = digits.strip_prefix(['+', '-']).unwrap_or(digits);
     if unsigned.is_empty() || !unsigned.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    // An exponent with many digits saturates; `scaled` caps or rounds it.
+    // Huge exponents saturate, and `scale_digits` caps or rounds the result.
     let magnitude = unsigned.parse::<i32>().unwrap_or(i32::MAX / 4).min(i32::MAX / 4);
-    Some((if digits.starts_with('-') { -magnitude } else { magnitude }, 0, Family::Exponent))
+    Some((if digits.starts_with('-') { -magnitude } else { magnitude }, 0, Format::Exponent))
 }
 
-/// `digits * 10^power * 2^shift`, rounded up, capped.
-fn scaled(digits: &str, power: i32, shift: u32) -> i128 {
+/// Computes `digits * 10^power * 2^shift`, rounded up and capped.
+fn scale_digits(digits: &str, power: i32, shift: u32) -> i128 {
     if digits.is_empty() {
         return 0;
     }
@@ -85,7 +84,8 @@ fn scaled(digits: &str, power: i32, shift: u32) -> i128 {
         let (Ok(value), Some(factor)) = (digits.parse::<i128>(), 10i128.checked_pow(power.unsigned_abs())) else { return CAP };
         return value.saturating_mul(factor).saturating_mul(1 << shift).min(CAP);
     }
-    // Digits that stand below one billionth only decide whether to round up; with a shift they may still count, so keep what i128 holds.
+    // Digits below one billionth only affect rounding, unless the shift scales them up. Keep as
+    // many as fit in an `i128`.
     let mut drop = power.unsigned_abs() as usize;
     let mut digits = digits;
     let mut round_up = false;
@@ -100,7 +100,7 @@ fn scaled(digits: &str, power: i32, shift: u32) -> i128 {
         return 1;
     }
     let divisor = 10i128.pow(drop as u32);
-    // Capped first: above the highest number there is no room to round up.
+    // Cap first so that rounding up cannot overflow.
     let mut nano = (value / divisor).min(CAP);
     if value % divisor != 0 || round_up {
         nano += 1;
@@ -109,82 +109,94 @@ fn scaled(digits: &str, power: i32, shift: u32) -> i128 {
 }
 
 impl Quantity {
-    /// Reads any spelling. Errors: a text that is no quantity.
+    /// Parses a quantity in any format.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`QuantityError::Malformed`] if `text` is not a quantity.
     pub fn parse(text: &str) -> Result<Self, QuantityError> {
         parse(text).map(|(quantity, _)| quantity)
     }
-    /// From whole units.
+    /// Creates a quantity from whole units.
     pub fn from_value(value: i64) -> Self {
         Quantity { nano: i128::from(value) * NANO }
     }
-    /// From thousandths.
+    /// Creates a quantity from thousandths.
     pub fn from_milli(milli: i64) -> Self {
         Quantity { nano: i128::from(milli) * MICRO }
     }
-    /// Thousandths, rounded up, saturating.
+    /// Returns the amount in thousandths, rounded up and saturating.
     pub fn milli(&self) -> i64 {
         clamp(ceil(self.nano, MICRO))
     }
-    /// Whole units, rounded up, saturating.
+    /// Returns the amount in whole units, rounded up and saturating.
     pub fn value(&self) -> i64 {
         clamp(ceil(self.nano, NANO))
     }
-    /// The sum, saturating at the cap.
+    /// Adds two quantities, saturating at the cap.
     pub fn plus(self, other: Self) -> Self {
         Quantity { nano: self.nano.saturating_add(other.nano).clamp(-CAP, CAP) }
     }
-    /// Whether it is below zero.
-    pub fn negative(&self) -> bool {
+    /// Returns true if the amount is below zero.
+    pub fn is_negative(&self) -> bool {
         self.nano < 0
     }
-    /// Whether it is a whole number of units (required of every resource but cpu).
-    pub fn whole(&self) -> bool {
+    /// Returns true if the amount is a whole number of units.
+    pub fn is_integer(&self) -> bool {
         self.nano % NANO == 0
     }
 }
 
-/// Whether a text is canonical at first sight, as most are: up to three digits hold nothing that a larger suffix could take over. (The
-/// largest suffixes are left out, because amounts have a cap.)
-pub fn plainly_canonical(text: &str) -> bool {
+/// Returns true if `text` is known to be canonical without parsing it.
+///
+/// Up to three digits can never move to a larger suffix. Exa suffixes are excluded because they may
+/// exceed the cap.
+pub fn is_trivially_canonical(text: &str) -> bool {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let suffix = &text[digits..];
-    let known = || DECIMAL.iter().any(|(name, _)| *name == suffix) || BINARY.iter().any(|(name, _)| *name == suffix);
-    text == "0" || ((1..=3).contains(&digits) && !text.starts_with('0') && !suffix.starts_with('E') && known())
+    let is_known_suffix = || DECIMAL.iter().any(|(name, _)| *name == suffix) || BINARY.iter().any(|(name, _)| *name == suffix);
+    text == "0" || ((1..=3).contains(&digits) && !text.starts_with('0') && !suffix.starts_with('E') && is_known_suffix())
 }
 
-/// The canonical spelling in the same family: no fraction, largest suffix that keeps it exact (`1024Mi` -> `1Gi`, `0.5` -> `500m`).
+/// Returns the canonical form: the same suffix style, no fraction and the largest exact suffix.
+/// `1024Mi` becomes `1Gi` and `0.5` becomes `500m`.
+///
+/// # Errors
+///
+/// Returns [`QuantityError::Malformed`] if `text` is not a quantity.
 pub fn canonical(text: &str) -> Result<String, QuantityError> {
-    parse(text).map(|(quantity, family)| spelled(quantity, family))
+    parse(text).map(|(quantity, format)| format_quantity(quantity, format))
 }
 
-/// A canonical text rounded away from zero to thousandths (`100u` -> `1m`). None: it has no finer fraction, or is no quantity.
-pub fn in_thousandths(canonical: &str) -> Option<String> {
+/// Rounds a canonical quantity away from zero to thousandths, so `100u` becomes `1m`. Returns
+/// `None` if it needs no rounding or is invalid.
+pub fn round_to_milli(canonical: &str) -> Option<String> {
     if !canonical.ends_with(['u', 'n']) && !canonical.contains("e-") {
         return None;
     }
-    let (Quantity { nano }, family) = parse(canonical).ok()?;
-    (nano % MICRO != 0).then(|| spelled(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, family))
+    let (Quantity { nano }, format) = parse(canonical).ok()?;
+    (nano % MICRO != 0).then(|| format_quantity(Quantity { nano: nano.signum() * ceil(nano.abs(), MICRO) * MICRO }, format))
 }
 
-fn spelled(quantity: Quantity, family: Family) -> String {
-    match family {
-        Family::Binary if quantity.whole() && quantity.nano.abs() >= 1024 * NANO => binary(quantity.nano / NANO),
-        Family::Binary | Family::Decimal => quantity.to_string(),
-        Family::Exponent => decimal(quantity.nano, |exponent| if exponent == 0 { String::new() } else { format!("e{exponent}") }),
+fn format_quantity(quantity: Quantity, format: Format) -> String {
+    match format {
+        Format::Binary if quantity.is_integer() && quantity.nano.abs() >= 1024 * NANO => format_binary(quantity.nano / NANO),
+        Format::Binary | Format::Decimal => quantity.to_string(),
+        Format::Exponent => format_decimal(quantity.nano, |exponent| if exponent == 0 { String::new() } else { format!("e{exponent}") }),
     }
 }
 
 impl fmt::Display for Quantity {
-    /// Decimal SI.
+    /// Formats the quantity with a decimal SI suffix.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = decimal(self.nano, |exponent| {
+        let text = format_decimal(self.nano, |exponent| {
             DECIMAL.iter().find(|(_, e)| *e == exponent).map_or_else(|| format!("e{exponent}"), |(name, _)| (*name).to_owned())
         });
         formatter.write_str(&text)
     }
 }
 
-fn decimal(nano: i128, suffix: impl Fn(i32) -> String) -> String {
+fn format_decimal(nano: i128, suffix: impl Fn(i32) -> String) -> String {
     if nano == 0 {
         return "0".into();
     }
@@ -196,7 +208,7 @@ fn decimal(nano: i128, suffix: impl Fn(i32) -> String) -> String {
     format!("{mantissa}{}", suffix(exponent))
 }
 
-fn binary(value: i128) -> String {
+fn format_binary(value: i128) -> String {
     let (mut mantissa, mut step) = (value, 0);
     while mantissa % 1024 == 0 && step < BINARY.len() {
         mantissa /= 1024;
@@ -225,12 +237,12 @@ mod tests {
         let rows =
             [("100u", Some("1m")), ("-1n", Some("-1m")), ("1999001u", Some("2")), ("1e-6", Some("1e-3")), ("5e-3", None), ("1m", None)];
         for (text, rounded) in rows {
-            assert_eq!(in_thousandths(text).as_deref(), rounded, "{text}");
+            assert_eq!(round_to_milli(text).as_deref(), rounded, "{text}");
         }
     }
 
     #[test]
-    fn values_and_canonical_texts() {
+    fn parses_and_canonicalizes() {
         for (text, milli, value, canonical_text) in [
             ("0", 0, 0, "0"),
             ("1", 1000, 1, "1"),
@@ -264,15 +276,15 @@ mod tests {
             let quantity = Quantity::parse(text).unwrap();
             assert_eq!((quantity.milli(), quantity.value()), (milli, value), "{text}");
             assert_eq!(canonical(text).unwrap(), canonical_text, "{text}");
-            assert!(!plainly_canonical(text) || text == canonical_text, "{text}");
+            assert!(!is_trivially_canonical(text) || text == canonical_text, "{text}");
             assert_eq!(Quantity::parse(&canonical(text).unwrap()).unwrap(), quantity, "{text}");
         }
     }
 
     #[test]
-    fn not_quantities() {
+    fn rejects_malformed_quantities() {
         for text in ["", " ", "a", "1x", "1 Gi", "1..2", "1.2.3", "--1", "1ki", "1KI", "e3", ".", "1e", "1e+", "1mi", "ä", "+"] {
-            // "1E" alone is exa, "1e" is nothing.
+            // "1E" is one exa, but "1e" is invalid.
             assert!(Quantity::parse(text).is_err(), "{text:?}");
         }
         assert_eq!(Quantity::parse("1E").unwrap().value(), 1_000_000_000_000_000_000);
@@ -285,7 +297,7 @@ mod tests {
         assert_eq!(q("100m").plus(q("0.9")), q("1"));
         assert_eq!(Quantity::from_milli(250).to_string(), "250m");
         assert_eq!(Quantity::from_value(3_000).to_string(), "3k");
-        assert!(q("-1").negative() && q("1").whole() && !q("1m").whole());
+        assert!(q("-1").is_negative() && q("1").is_integer() && !q("1m").is_integer());
     }
 
     proptest! {
@@ -293,7 +305,7 @@ mod tests {
         fn canonical_is_a_fixed_point(text in "[-+]?[0-9]{1,12}(\\.[0-9]{0,6})?(n|u|m|k|M|G|T|Ki|Mi|Gi|Ti|e[0-9]|E-[0-9])?") {
             let once = canonical(&text).unwrap();
             prop_assert_eq!(canonical(&once).unwrap(), once.clone());
-            prop_assert!(!plainly_canonical(&text) || text == once);
+            prop_assert!(!is_trivially_canonical(&text) || text == once);
             prop_assert_eq!(Quantity::parse(&once).unwrap(), Quantity::parse(&text).unwrap());
         }
         #[test]

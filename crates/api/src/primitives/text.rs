@@ -1,13 +1,11 @@
-//! What is done to texts of any kind: cut to a size, or told apart by a number.
-//!
-//! In: a text. Out: its beginning; a hash. Never: half a character; a hash that differs between machines or versions.
+//! String truncation and stable hashing.
 
-/// As much of the beginning as has room in so many bytes.
-pub fn cut(text: &str, bytes: usize) -> &str {
-    &text[..(0..=bytes.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
+/// Truncates `text` to at most `max_bytes`, at a character boundary.
+pub fn truncate(text: &str, max_bytes: usize) -> &str {
+    &text[..(0..=max_bytes.min(text.len())).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0)]
 }
 
-/// FNV-1a, 64 bits. No protection against forgery.
+/// Computes a 64-bit FNV-1a hash, which is stable across hosts and versions but not cryptographic.
 pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3))
 }
@@ -17,13 +15,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn characters_stay_whole() {
-        assert_eq!([0, 1, 2, 3, 9].map(|bytes| cut("aä", bytes)), ["", "a", "a", "aä", "aä"]);
+    fn truncates_at_char_boundary() {
+        assert_eq!([0, 1, 2, 3, 9].map(|bytes| truncate("aä", bytes)), ["", "a", "a", "aä", "aä"]);
     }
 
-    /// Names of stored objects follow from it.
+    /// Names of stored objects depend on this hash.
     #[test]
-    fn the_hash_is_the_published_one() {
+    fn hash_matches_reference_vector() {
         assert_eq!(hash(b"foobar"), 0x8594_4171_f739_67e8);
     }
 }

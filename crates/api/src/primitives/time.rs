@@ -1,12 +1,11 @@
-//! Times as typed objects hold them.
-//!
-//! In: a time. Out: the same as it comes back from the API. Never: a clock.
+//! Timestamps at the precision that the API stores.
 
 use jiff::Timestamp;
 
-/// The API keeps no more of most times. To compare anything finer would show changes that are none.
-pub fn whole_seconds(at: Timestamp) -> Timestamp {
-    Timestamp::from_second(at.as_second()).unwrap_or(at)
+/// Truncates a timestamp to whole seconds, as the API stores most times. Comparing finer values
+/// would show spurious changes.
+pub fn whole_seconds(time: Timestamp) -> Timestamp {
+    Timestamp::from_second(time.as_second()).unwrap_or(time)
 }
 
 /// Formats a timestamp as the API stores it: RFC 3339 in UTC, with whole seconds.

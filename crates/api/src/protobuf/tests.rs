@@ -1,4 +1,5 @@
-//! Bodies recorded from kubectl (tests/data), hand-made messages for the rest, and properties over arbitrary bytes.
+//! Protobuf tests using bodies recorded from kubectl (`tests/data`), handwritten messages and
+//! arbitrary bytes.
 #![allow(clippy::unwrap_used)]
 
 use piecework_json::{Value, json};
@@ -40,7 +41,7 @@ fn recorded_bodies_pass_strict_decoding() {
     }
 }
 
-/// What an older kubectl sends as JSON for the same command.
+/// The JSON bodies that an older kubectl sends for the same commands.
 const AS_JSON: &[(&str, &str)] = &[
     ("create-job", include_str!("../../tests/data/create-job.json")),
     ("create-namespace", include_str!("../../tests/data/create-namespace.json")),
@@ -54,7 +55,7 @@ const AS_JSON: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn both_forms_of_a_body_are_one_object() {
+fn protobuf_and_json_decode_equally() {
     for (name, text) in AS_JSON {
         let from_protobuf = body(name);
         let definition =
@@ -65,7 +66,7 @@ fn both_forms_of_a_body_are_one_object() {
 }
 
 #[test]
-fn a_job_from_a_cronjob_keeps_zeros_that_are_wishes_and_flattened_fields() {
+fn keeps_explicit_zeros_and_flattened_fields() {
     let job = body("create-job-from-cronjob");
     assert_eq!(job["metadata"]["annotations"]["cronjob.kubernetes.io/instantiate"], "manual");
     assert_eq!(job["metadata"]["ownerReferences"][0]["uid"], "u-1");
@@ -85,7 +86,7 @@ fn a_job_from_a_cronjob_keeps_zeros_that_are_wishes_and_flattened_fields() {
     assert!(spec.get("hostNetwork").is_none() && spec.get("nodeName").is_none());
 }
 
-// ---- hand-made messages: field(number, bytes) and number(number, value) write the wire format ----
+// Helpers for writing the wire format by hand.
 
 fn varint(mut value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -152,16 +153,16 @@ fn packed_and_wrapped_lists() {
 }
 
 #[test]
-fn what_clients_in_go_may_send() {
-    let cut = decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
-    assert_eq!(cut["metadata"]["name"], "caf\u{fffd}");
+fn accepts_truncated_utf8_and_legacy_versions() {
+    let truncated = decode(&envelope_of("v1", "ConfigMap", &field(1, &field(1, b"caf\xc3")))).unwrap();
+    assert_eq!(truncated["metadata"]["name"], "caf\u{fffd}");
     assert_eq!(decode(&envelope_of("policy/v1beta1", "Eviction", &field(1, &field(1, b"p")))).unwrap()["metadata"]["name"], "p");
 }
 
 #[test]
 fn binary_string_data_arrives_unchanged() {
     // Secret {2: data, 4: stringData}
-    let entry = |place: u32, content: &[u8]| field(place, &[field(1, b"k"), field(2, content)].concat());
+    let entry = |tag: u32, content: &[u8]| field(tag, &[field(1, b"k"), field(2, content)].concat());
     // (entries, `data.k`, `stringData.k`)
     let rows = [
         (vec![entry(4, b"\x00\xff")], Some("AP8="), None),
@@ -177,13 +178,13 @@ fn binary_string_data_arrives_unchanged() {
 }
 
 #[test]
-fn malformed_bodies_are_refused() {
+fn rejects_malformed_bodies() {
     let job = RECORDED[0].1;
     let rows: Vec<(Vec<u8>, &str)> = vec![
         (Vec::new(), "prefix"),
         (b"{}".to_vec(), "prefix"),
         (MAGIC.to_vec(), "no kind"),
-        (job[..job.len() - 20].to_vec(), "too early"),
+        (job[..job.len() - 20].to_vec(), "unexpected end"),
         (envelope_of("v1", "Nothing", b""), "no kind \"Nothing\" is registered for version \"v1\""),
         (envelope_of("v1", "ConfigMap", &field(1, &number(1, 5))), "field 1 has wire type 0"),
         (envelope_of("v1", "ConfigMap", &field(1, &field(8, &number(1, i64::MAX)))), "time out of range"),
@@ -199,37 +200,37 @@ fn malformed_bodies_are_refused() {
     }
 }
 
-// ---- what is encoded decodes to itself ----
+// Round-trip tests.
 
-/// An object of that type with every field that has a number, each with a value that is not its zero. `above`: the types it lies in, so
-/// that a type that holds itself ends.
-fn full(definition: &'static Definition, above: &mut Vec<&'static str>) -> Value {
-    above.push(&definition.name);
+/// Builds an object with a non-zero value in every numbered field. `ancestors` stops recursive
+/// types.
+fn sample_object(definition: &'static Definition, ancestors: &mut Vec<&'static str>) -> Value {
+    ancestors.push(&definition.name);
     let mut numbered = std::collections::BTreeSet::new();
     collect(&definition.numbers, &mut numbered);
     let mut object = piecework_json::Map::new();
     for index in numbered {
         let field = &definition.fields[index];
-        if let Some(value) = value_of(&field.field_type, above) {
+        if let Some(value) = sample_value(&field.field_type, ancestors) {
             object.insert(field.name.clone(), value);
         }
     }
-    above.pop();
+    ancestors.pop();
     Value::Object(object)
 }
 
-fn collect(numbers: &std::collections::BTreeMap<u32, Number>, into: &mut std::collections::BTreeSet<usize>) {
+fn collect(numbers: &std::collections::BTreeMap<u32, Number>, indices: &mut std::collections::BTreeSet<usize>) {
     for number in numbers.values() {
         match number {
             Number::Field(index) => {
-                into.insert(*index);
+                indices.insert(*index);
             }
-            Number::Flattened(inner) => collect(inner, into),
+            Number::Flattened(inner) => collect(inner, indices),
         }
     }
 }
 
-fn value_of(value_type: &'static Type, above: &mut Vec<&'static str>) -> Option<Value> {
+fn sample_value(value_type: &'static Type, ancestors: &mut Vec<&'static str>) -> Option<Value> {
     Some(match value_type {
         Type::String => json!("text ü"),
         Type::Int32 => json!(-7),
@@ -242,20 +243,20 @@ fn value_of(value_type: &'static Type, above: &mut Vec<&'static str>) -> Option<
         Type::Quantity => json!("100m"),
         Type::IntOrString => json!("50%"),
         Type::Any => json!({"f:spec": {".": {}}}),
-        Type::Object(id) if above.contains(&id.get().name.as_str()) => return None,
-        Type::Object(id) => full(id.get(), above),
-        Type::List(element) => json!([value_of(element, above)?, value_of(element, above)?]),
-        Type::Map(element) => json!({"a": value_of(element, above)?, "b/c": value_of(element, above)?}),
+        Type::Object(id) if ancestors.contains(&id.get().name.as_str()) => return None,
+        Type::Object(id) => sample_object(id.get(), ancestors),
+        Type::List(element) => json!([sample_value(element, ancestors)?, sample_value(element, ancestors)?]),
+        Type::Map(element) => json!({"a": sample_value(element, ancestors)?, "b/c": sample_value(element, ancestors)?}),
     })
 }
 
 #[test]
-fn every_kind_comes_back_as_it_went() {
+fn every_kind_round_trips() {
     let mut seen = 0;
     for definition in crate::schema::definitions() {
         for (group, version, kind) in &definition.kinds {
             let api_version = if group.is_empty() { version.clone() } else { format!("{group}/{version}") };
-            let mut object = full(definition, &mut Vec::new());
+            let mut object = sample_object(definition, &mut Vec::new());
             object["apiVersion"] = json!(api_version);
             object["kind"] = json!(kind);
             assert_eq!(decode(&encode(&object).unwrap()).unwrap(), object, "{api_version} {kind}");
@@ -266,7 +267,7 @@ fn every_kind_comes_back_as_it_went() {
 }
 
 #[test]
-fn recorded_bodies_come_back_as_they_went() {
+fn recorded_bodies_round_trip() {
     for (name, bytes) in RECORDED {
         let object = decode(bytes).unwrap();
         assert_eq!(decode(&encode(&object).unwrap()).unwrap(), object, "{name}");
@@ -274,7 +275,7 @@ fn recorded_bodies_come_back_as_they_went() {
 }
 
 #[test]
-fn what_has_no_message_is_not_encoded() {
+fn skips_kinds_without_message() {
     for (api_version, kind) in [("meta.k8s.io/v1", "Table"), ("v1", "Nothing"), ("apidiscovery.k8s.io/v2", "APIGroupDiscoveryList")] {
         assert_eq!(encode(&json!({"apiVersion": api_version, "kind": kind, "metadata": {}})), None);
     }
@@ -282,7 +283,7 @@ fn what_has_no_message_is_not_encoded() {
 }
 
 #[test]
-fn metadata_only_and_watch_events_have_their_frames() {
+fn encodes_partial_metadata_and_watch_frames() {
     let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": {"name": "a"}});
     let meta = field(1, &field(1, b"a"));
     let one = encode(&partial).unwrap();
@@ -302,10 +303,10 @@ proptest! {
     }
 
     #[test]
-    fn damaged_bodies_never_panic(which in 0..RECORDED.len(), place in any::<prop::sample::Index>(), byte in any::<u8>()) {
-        let mut bytes = RECORDED[which].1.to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] = byte;
+    fn damaged_bodies_never_panic(body_index in 0..RECORDED.len(), offset in any::<prop::sample::Index>(), byte in any::<u8>()) {
+        let mut bytes = RECORDED[body_index].1.to_vec();
+        let offset = offset.index(bytes.len());
+        bytes[offset] = byte;
         if let Ok(object) = decode(&bytes) {
             prop_assert!(object.is_object());
         }

@@ -1,9 +1,8 @@
-//! The protobuf wire format. In: the bytes of one message. Out: its fields one by one, borrowed from the input. Never: an allocation, a
-//! panic.
+//! A zero-copy reader for the protobuf wire format.
 
-use super::Malformed;
+use super::DecodeError;
 
-/// The value of one field as it stands on the wire.
+/// The raw wire value of a field.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum WireValue<'a> {
     Varint(u64),
@@ -22,34 +21,34 @@ impl<'a> WireValue<'a> {
         }
     }
 
-    pub(super) fn bytes(self, number: u32) -> Result<&'a [u8], Malformed> {
+    pub(super) fn bytes(self, number: u32) -> Result<&'a [u8], DecodeError> {
         match self {
             WireValue::Bytes(bytes) => Ok(bytes),
-            other => Err(Malformed::WireType(number, other.wire_type())),
+            other => Err(DecodeError::WireType(number, other.wire_type())),
         }
     }
 
-    pub(super) fn text(self, number: u32) -> Result<&'a str, Malformed> {
-        std::str::from_utf8(self.bytes(number)?).map_err(|_| Malformed::Text(number))
+    pub(super) fn text(self, number: u32) -> Result<&'a str, DecodeError> {
+        std::str::from_utf8(self.bytes(number)?).map_err(|_| DecodeError::InvalidUtf8(number))
     }
 
-    pub(super) fn varint(self, number: u32) -> Result<u64, Malformed> {
+    pub(super) fn varint(self, number: u32) -> Result<u64, DecodeError> {
         match self {
             WireValue::Varint(value) => Ok(value),
-            other => Err(Malformed::WireType(number, other.wire_type())),
+            other => Err(DecodeError::WireType(number, other.wire_type())),
         }
     }
 
     /// Negative numbers are sign-extended to ten bytes on the wire.
-    pub(super) fn signed(self, number: u32) -> Result<i64, Malformed> {
+    pub(super) fn signed(self, number: u32) -> Result<i64, DecodeError> {
         self.varint(number).map(u64::cast_signed)
     }
 
-    pub(super) fn double(self, number: u32) -> Result<f64, Malformed> {
+    pub(super) fn double(self, number: u32) -> Result<f64, DecodeError> {
         match self {
             WireValue::Fixed64(bits) => Ok(f64::from_bits(bits)),
             WireValue::Fixed32(bits) => Ok(f32::from_bits(bits).into()),
-            other => Err(Malformed::WireType(number, other.wire_type())),
+            other => Err(DecodeError::WireType(number, other.wire_type())),
         }
     }
 }
@@ -67,51 +66,52 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// The next field, or None at the end of the message. Groups (wire types 3 and 4) are not used by this API and refused.
-    pub(super) fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, Malformed> {
+    /// Reads the next field, or `None` at the end. Groups (wire types 3 and 4) are unused in
+    /// Kubernetes and rejected.
+    pub(super) fn next(&mut self) -> Result<Option<(u32, WireValue<'a>)>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let key = self.varint()?;
         let wire_type = (key & 7) as u8;
-        let number = u32::try_from(key >> 3).map_err(|_| Malformed::LongNumber)?;
+        let number = u32::try_from(key >> 3).map_err(|_| DecodeError::VarintOverflow)?;
         let value = match wire_type {
             0 => WireValue::Varint(self.varint()?),
             1 => WireValue::Fixed64(u64::from_le_bytes(self.array()?)),
             2 => {
-                let length = usize::try_from(self.varint()?).map_err(|_| Malformed::Truncated)?;
+                let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Truncated)?;
                 WireValue::Bytes(self.take(length)?)
             }
             5 => WireValue::Fixed32(u32::from_le_bytes(self.array()?)),
-            other => return Err(Malformed::WireType(number, other)),
+            other => return Err(DecodeError::WireType(number, other)),
         };
         Ok(Some((number, value)))
     }
 
-    pub(super) fn varint(&mut self) -> Result<u64, Malformed> {
+    pub(super) fn varint(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.take(1)?[0];
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
+            // The tenth byte holds only one bit.
             if shift == 63 && bits > 1 {
-                return Err(Malformed::LongNumber);
+                return Err(DecodeError::VarintOverflow);
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
-        Err(Malformed::LongNumber)
+        Err(DecodeError::VarintOverflow)
     }
 
-    fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(Malformed::Truncated)?;
+    fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
+        let (taken, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
-        self.take(N)?.try_into().map_err(|_| Malformed::Truncated)
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        self.take(N)?.try_into().map_err(|_| DecodeError::Truncated)
     }
 }

@@ -1,11 +1,9 @@
-//! Node selectors and node affinity against a node.
-//!
-//! In: a Pod's spec, a node. Out: matches or not; the weight of preferences. Never: Pod affinity, which is about other Pods.
+//! Evaluates node selectors and node affinity against a node.
 
 use crate::label_selector;
 use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm, PodSpec};
 
-/// `nodeSelector` and the required node affinity both hold.
+/// Returns true if the node satisfies both `nodeSelector` and the required node affinity.
 pub fn matches(spec: &PodSpec, node: &Node) -> bool {
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key));
     let selected = spec.node_selector.iter().flatten().all(|(key, value)| label(key) == Some(value));
@@ -17,7 +15,7 @@ pub fn matches(spec: &PodSpec, node: &Node) -> bool {
     selected && required.is_none_or(|required| required.node_selector_terms.iter().any(|term| term_matches(term, node)))
 }
 
-/// Sum of the weights of the preferred terms that match.
+/// Returns the total weight of the matching preferred terms.
 pub fn preference(spec: &PodSpec, node: &Node) -> i64 {
     spec.affinity
         .as_ref()
@@ -30,23 +28,23 @@ pub fn preference(spec: &PodSpec, node: &Node) -> i64 {
         .sum()
 }
 
-/// All requirements hold; a term without any matches nothing.
+/// Returns true if all requirements match. An empty term matches nothing.
 pub fn term_matches(term: &NodeSelectorTerm, node: &Node) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
     let label = |key: &str| node.metadata.labels.as_ref().and_then(|labels| labels.get(key)).map(String::as_str);
     let field = |key: &str| if key == "metadata.name" { node.metadata.name.as_deref() } else { None };
     !(expressions.is_empty() && fields.is_empty())
-        && expressions.iter().all(|requirement| holds(requirement, label(&requirement.key)))
-        && fields.iter().all(|requirement| holds(requirement, field(&requirement.key)))
+        && expressions.iter().all(|requirement| matches_requirement(requirement, label(&requirement.key)))
+        && fields.iter().all(|requirement| matches_requirement(requirement, field(&requirement.key)))
 }
 
-fn holds(requirement: &NodeSelectorRequirement, found: Option<&str>) -> bool {
+fn matches_requirement(requirement: &NodeSelectorRequirement, actual: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let numbers = || Some((found?.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
+    let numbers = || Some((actual?.parse::<i64>().ok()?, values.first()?.parse::<i64>().ok()?));
     match requirement.operator.as_str() {
-        "Gt" => numbers().is_some_and(|(found, bound)| found > bound),
-        "Lt" => numbers().is_some_and(|(found, bound)| found < bound),
-        shared => label_selector::holds(shared, values, found),
+        "Gt" => numbers().is_some_and(|(actual, threshold)| actual > threshold),
+        "Lt" => numbers().is_some_and(|(actual, threshold)| actual < threshold),
+        operator => label_selector::matches_requirement(operator, values, actual),
     }
 }

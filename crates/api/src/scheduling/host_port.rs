@@ -1,13 +1,11 @@
-//! Ports of its machine that a Pod takes: the rule that the scheduler, which picks a node, and the node share.
-//!
-//! In: a Pod's spec. Out: its ports; whether two are in each other's way. Never: who has them.
+//! Host port conflict detection, shared by the scheduler and the node agent.
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-/// A port on every address.
+/// The wildcard address.
 const ANY_ADDRESS: &str = "0.0.0.0";
 
-/// A port of the node.
+/// A port reserved on the node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct HostPort {
     address: String,
@@ -16,19 +14,19 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether two Pods cannot have one each.
+    /// Returns true if the two ports cannot be used on the same node.
     pub fn collides_with(&self, other: &HostPort) -> bool {
-        let meet = self.address == other.address || self.address == ANY_ADDRESS || other.address == ANY_ADDRESS;
-        meet && self.protocol == other.protocol && self.number == other.number
+        let addresses_overlap = self.address == other.address || self.address == ANY_ADDRESS || other.address == ANY_ADDRESS;
+        addresses_overlap && self.protocol == other.protocol && self.number == other.number
     }
 }
 
-/// What the Pod takes for as long as it runs.
-pub fn of(spec: &PodSpec) -> Vec<HostPort> {
+/// Returns the host ports that a Pod reserves while it runs.
+pub fn from_spec(spec: &PodSpec) -> Vec<HostPort> {
     crate::pod::ports(spec)
         .filter_map(|port| {
-            let of_network = || (spec.host_network == Some(true)).then_some(port.container_port);
-            let number = port.host_port.filter(|port| *port > 0).or_else(of_network)?;
+            let host_network_port = || (spec.host_network == Some(true)).then_some(port.container_port);
+            let number = port.host_port.filter(|port| *port > 0).or_else(host_network_port)?;
             let address = port.host_ip.clone().filter(|ip| !ip.is_empty()).unwrap_or_else(|| ANY_ADDRESS.to_owned());
             Some(HostPort { address, protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()), number })
         })

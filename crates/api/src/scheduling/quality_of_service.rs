@@ -1,27 +1,29 @@
-//! The quality of service class of a Pod (API reference, PodStatus `qosClass`).
-//!
-//! In: what each container asks of CPU and memory. Out: the class. Never: a container passed over; init containers count too.
+//! Computes a Pod's QoS class from its CPU and memory resources, including init containers (API
+//! reference, PodStatus `qosClass`).
 
 use crate::quantity::Quantity;
 use piecework_json::Value;
 
+/// A Pod's quality of service class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QualityOfService {
-    /// Every container limits both and requests as much.
+    /// Every container has CPU and memory limits equal to its requests.
     Guaranteed,
+    /// Some requests or limits are set, but the Pod is not `Guaranteed`.
     Burstable,
-    /// No container asks for either.
+    /// No container has CPU or memory requests or limits.
     BestEffort,
 }
 
-/// What a container says of one resource.
+/// The request and limit for one resource.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Asked {
+pub struct RequestAndLimit {
     pub request: Option<Quantity>,
     pub limit: Option<Quantity>,
 }
 
 impl QualityOfService {
+    /// Returns the value used in `status.qosClass`.
     pub fn as_str(self) -> &'static str {
         match self {
             QualityOfService::Guaranteed => "Guaranteed",
@@ -30,15 +32,16 @@ impl QualityOfService {
         }
     }
 
-    /// CPU and memory of the Pod as a whole, which decide if it names any, and those of each container.
-    pub fn of(pod: [Asked; 2], containers: impl IntoIterator<Item = Asked>) -> Self {
-        if pod.iter().any(|asked| asked.request.or(asked.limit).is_some()) { Self::of_all(pod) } else { Self::of_all(containers) }
+    /// Classifies a Pod by its Pod-level CPU and memory if any are set, and otherwise by those of
+    /// its containers.
+    pub fn from_resources(pod: [RequestAndLimit; 2], containers: impl IntoIterator<Item = RequestAndLimit>) -> Self {
+        if pod.iter().any(|amounts| amounts.request.or(amounts.limit).is_some()) { Self::classify(pod) } else { Self::classify(containers) }
     }
 
-    fn of_all(all: impl IntoIterator<Item = Asked>) -> Self {
+    fn classify(all: impl IntoIterator<Item = RequestAndLimit>) -> Self {
         let (mut any, mut guaranteed) = (false, true);
-        for Asked { request, limit } in all {
-            // A missing request is as high as the limit; one of 0 is a request for nothing.
+        for RequestAndLimit { request, limit } in all {
+            // A missing request defaults to the limit. Zero counts as unset.
             let [request, limit] = [request.or(limit), limit].map(|amount| amount.filter(|amount| amount.nano > 0));
             any |= request.is_some() || limit.is_some();
             guaranteed &= limit.is_some() && request == limit;
@@ -50,16 +53,16 @@ impl QualityOfService {
         }
     }
 
-    /// Of a Pod's `spec`.
-    pub fn of_spec(spec: &Value) -> Self {
+    /// Classifies a Pod from its `spec`.
+    pub fn from_spec(spec: &Value) -> Self {
         let containers = ["initContainers", "containers"].into_iter().flat_map(|list| spec[list].as_array().into_iter().flatten());
         let amount = |container: &Value, list: &str, resource: &str| {
             container["resources"][list][resource].as_str().and_then(|text| Quantity::parse(text).ok())
         };
-        let asked =
-            |container, resource| Asked { request: amount(container, "requests", resource), limit: amount(container, "limits", resource) };
-        let both = |holder| ["cpu", "memory"].map(|resource| asked(holder, resource));
-        Self::of(both(spec), containers.flat_map(both))
+        let amounts =
+            |container, resource| RequestAndLimit { request: amount(container, "requests", resource), limit: amount(container, "limits", resource) };
+        let cpu_and_memory = |holder| ["cpu", "memory"].map(|resource| amounts(holder, resource));
+        Self::from_resources(cpu_and_memory(spec), containers.flat_map(cpu_and_memory))
     }
 }
 
@@ -82,9 +85,9 @@ mod tests {
             (json!([{"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0"}}]), "Burstable"),
         ] {
             let containers: Vec<Value> = resources.as_array().into_iter().flatten().map(|r| json!({"resources": r})).collect();
-            assert_eq!(QualityOfService::of_spec(&json!({"containers": containers})).as_str(), class, "{resources}");
+            assert_eq!(QualityOfService::from_spec(&json!({"containers": containers})).as_str(), class, "{resources}");
         }
-        let whole = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}, "containers": [{}]});
-        assert_eq!(QualityOfService::of_spec(&whole), QualityOfService::Guaranteed);
+        let pod_level = json!({"resources": {"limits": {"cpu": "1", "memory": "1Gi"}}, "containers": [{}]});
+        assert_eq!(QualityOfService::from_spec(&pod_level), QualityOfService::Guaranteed);
     }
 }

@@ -1,9 +1,7 @@
-//! The embedded data file to typed definitions, once per process.
+//! Parses the embedded `schema/kubernetes.json` into typed definitions, once per process.
 //!
-//! In: `schema/kubernetes.json` as it was built in. Out: the definitions, and where they are by name and by kind. Never: descriptions, or
-//! an intermediate tree of the rows: the server's start waits for this.
-//!
-//! The file is part of the build, so a fault in it is a fault of the build and is found by every test.
+//! Server startup waits for this, so it skips descriptions and builds no intermediate JSON tree. A
+//! malformed file is a build defect and causes a panic in every test.
 
 use std::collections::BTreeMap;
 
@@ -60,8 +58,8 @@ pub(super) fn load() -> Schema {
     for (index, (name, row)) in rows.into_iter().enumerate() {
         let mut numbers = BTreeMap::new();
         let mut fields = Vec::with_capacity(row.fields.len());
-        for (place, (field, row)) in row.fields.into_iter().enumerate() {
-            insert_number(&mut numbers, &row.number, place);
+        for (field_index, (field, row)) in row.fields.into_iter().enumerate() {
+            insert_number(&mut numbers, &row.number, field_index);
             fields.push(typed_field(field, row, &by_name));
         }
         let kinds: Vec<_> = row.kinds.iter().map(|(g, v, k)| ((*g).to_owned(), (*v).to_owned(), (*k).to_owned())).collect();
@@ -121,7 +119,7 @@ fn parse_type(text: &str, by_name: &BTreeMap<String, usize>) -> Type {
         "quantity" => Type::Quantity,
         "int-or-string" => Type::IntOrString,
         "any" => Type::Any,
-        other => panic!("the embedded schema has a type that the code does not know: {other}"),
+        other => panic!("unknown type in the embedded schema: {other}"),
     }
 }
 

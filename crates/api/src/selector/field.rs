@@ -1,19 +1,22 @@
-//! Field selectors (spec/api.md 6.5): parse, match, print.
-//!
-//! In: the text of a query parameter. Out: a value that matches objects. Never: a field that the kind does not offer.
+//! Field selector parsing and matching (spec/api.md 6.5).
 
 use piecework_json::Value;
 
 use crate::{kind::Kind, status::Status};
 
-/// Terms over fields: (label, equals?, value). All must hold.
+/// A conjunction of `(label, is_equality, value)` terms.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct FieldSelector {
     pub terms: Vec<(String, bool, String)>,
 }
 
 impl FieldSelector {
-    /// Parses and checks the labels against the kind's list. 400 when unsupported or malformed. Terms are (label, equals?, value).
+    /// Parses a field selector for the given kind.
+    ///
+    /// # Errors
+    ///
+    /// Returns a 400 status if it is malformed or uses a field label that the kind does not
+    /// support.
     pub fn parse(kind: &Kind, text: &str) -> Result<Self, Status> {
         let mut terms = vec![];
         for term in split_unescaped(text) {
@@ -22,7 +25,7 @@ impl FieldSelector {
             }
             let malformed = || Status::bad_request(format!("invalid selector: '{text}'; can't understand '{term}'"));
             let (label, equals, value) = split_term(term).ok_or_else(malformed)?;
-            let value = unescape(value).map_err(|why| Status::bad_request(format!("invalid field selector: {why}")))?;
+            let value = unescape(value).map_err(|error| Status::bad_request(format!("invalid field selector: {error}")))?;
             let label = label.trim();
             if pointer(kind, label).is_none() {
                 return Err(Status::bad_request(if kind.strategy.names_kind_in_selector_errors {
@@ -38,12 +41,14 @@ impl FieldSelector {
         Ok(FieldSelector { terms })
     }
 
-    /// Whether the object fulfils every term. Absent fields are "" (false and 0 where upstream prints them so).
+    /// Returns true if the object satisfies every term. Absent fields compare as `""`, `false` or
+    /// `0`, as upstream.
     pub fn matches(&self, kind: &Kind, object: &Value) -> bool {
-        self.terms.iter().all(|(label, equals, value)| field_is(kind, object, label, value) == *equals)
+        self.terms.iter().all(|(label, equals, value)| field_equals(kind, object, label, value) == *equals)
     }
 
-    /// The JSON pointers of all that [`FieldSelector::matches`] reads, but of an Event.
+    /// Returns the JSON pointers that [`FieldSelector::matches`] reads, except the fallback for an
+    /// Event's `source`.
     pub fn pointers(&self, kind: &Kind) -> impl Iterator<Item = &'static str> {
         self.terms.iter().filter_map(|(label, ..)| pointer(kind, label))
     }
@@ -53,12 +58,12 @@ impl FieldSelector {
         self.terms.push(("metadata.name".to_owned(), true, name.to_owned()));
     }
 
-    /// The value demanded by `metadata.name=`, if any (single-object lists and watches).
+    /// Returns the value of a `metadata.name=` term, as used by single-object lists and watches.
     pub fn name(&self) -> Option<&str> {
         self.terms.iter().find(|(label, equals, _)| label == "metadata.name" && *equals).map(|(_, _, value)| value.as_str())
     }
 
-    /// Whether every object matches.
+    /// Returns true if the selector matches every object.
     pub fn is_empty(&self) -> bool {
         self.terms.is_empty()
     }
@@ -72,24 +77,25 @@ fn pointer(kind: &Kind, label: &str) -> Option<&'static str> {
     }
 }
 
-fn field_is(kind: &Kind, object: &Value, label: &str, wanted: &str) -> bool {
-    // A table's pointers have neither escapes nor numbers, and this is asked of every change for every node.
-    let at = |pointer: &str| pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field));
-    let found = pointer(kind, label).and_then(at).unwrap_or(&Value::Null);
-    match found {
-        Value::String(text) if !text.is_empty() => text == wanted,
-        Value::Bool(true) => wanted == "true",
-        Value::Bool(false) => wanted == "false",
-        Value::Number(number) => number.to_string().as_str() == wanted,
-        Value::Array(items) if !items.is_empty() => items.iter().any(|item| item["ip"] == wanted),
-        // An Event without source names its reporter there (spec/api.md 6.5; upstream's selectable fields do the same).
-        _ if label == "source" => object["reportingComponent"].as_str().unwrap_or("") == wanted,
-        _ => wanted == absent(label),
+fn field_equals(kind: &Kind, object: &Value, label: &str, expected: &str) -> bool {
+    // This runs for every change and every node's watch. Registry pointers have no escapes or
+    // indices, so a plain split is enough.
+    let lookup = |pointer: &str| pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field));
+    let actual = pointer(kind, label).and_then(lookup).unwrap_or(&Value::Null);
+    match actual {
+        Value::String(text) if !text.is_empty() => text == expected,
+        Value::Bool(true) => expected == "true",
+        Value::Bool(false) => expected == "false",
+        Value::Number(number) => number.to_string().as_str() == expected,
+        Value::Array(items) if !items.is_empty() => items.iter().any(|item| item["ip"] == expected),
+        // As upstream, an Event's `source` falls back to `reportingComponent` (spec/api.md 6.5).
+        _ if label == "source" => object["reportingComponent"].as_str().unwrap_or("") == expected,
+        _ => expected == default_value(label),
     }
 }
 
-/// What upstream prints for a field that is not set.
-fn absent(label: &str) -> &'static str {
+/// Returns the value that upstream uses for an unset field.
+fn default_value(label: &str) -> &'static str {
     match label {
         "spec.hostNetwork" | "spec.unschedulable" => "false",
         "status.successful" | "status.replicas" => "0",
@@ -97,7 +103,7 @@ fn absent(label: &str) -> &'static str {
     }
 }
 
-/// Pieces between commas that are not escaped.
+/// Splits at unescaped commas.
 fn split_unescaped(text: &str) -> Vec<&str> {
     let (mut pieces, mut start, mut escaped) = (vec![], 0, false);
     for (index, byte) in text.bytes().enumerate() {
@@ -114,17 +120,18 @@ fn split_unescaped(text: &str) -> Vec<&str> {
     pieces
 }
 
-/// At the first operator: `!=`, `==` or `=`.
+/// Splits a term at its first `!=`, `==` or `=`.
 fn split_term(term: &str) -> Option<(&str, bool, &str)> {
-    let at = term.find('=')?;
-    if let Some(label) = term[..at].strip_suffix('!') {
-        return Some((label, false, &term[at + 1..]));
+    let index = term.find('=')?;
+    if let Some(label) = term[..index].strip_suffix('!') {
+        return Some((label, false, &term[index + 1..]));
     }
-    let value = &term[at + 1..];
-    Some((&term[..at], true, value.strip_prefix('=').unwrap_or(value)))
+    let value = &term[index + 1..];
+    Some((&term[..index], true, value.strip_prefix('=').unwrap_or(value)))
 }
 
-/// `\\`, `\,` and `\=` stand for themselves; a bare `=` or another escape is malformed. Upstream tells a bare character by its number.
+/// Unescapes `\\`, `\,` and `\=`. Other escapes and bare separators are errors. As upstream, a bare
+/// character is reported by its code point.
 fn unescape(value: &str) -> Result<String, String> {
     let mut text = String::new();
     let mut characters = value.chars();

@@ -1,6 +1,4 @@
-//! Label selectors (spec/api.md 6.5): parse, match, print. Those of fields are in `field`.
-//!
-//! In: the text of a query parameter or the object form. Out: a value that matches objects. Never: a lookup of other objects.
+//! Label and field selectors (spec/api.md 6.5).
 
 mod field;
 
@@ -10,19 +8,19 @@ use crate::{names, status::Status};
 use piecework_json::{Map, Value};
 use std::fmt;
 
-/// All requirements must hold; none means every object.
+/// A conjunction of label requirements. An empty selector matches every object.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LabelSelector {
     pub requirements: Vec<Requirement>,
 }
-/// One demand on a label.
+/// A condition on one label.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Requirement {
     pub key: String,
     pub operator: Operator,
     pub values: Vec<String>,
 }
-/// `=` is In with one value, `!=` NotIn with one value.
+/// A requirement's operator. `=` and `!=` are `In` and `NotIn` with one value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
     In,
@@ -48,12 +46,21 @@ pub enum SelectorError {
 }
 
 impl LabelSelector {
-    /// The query form: `a=b,c in (d,e),!f`. 400 when it does not parse.
+    /// Parses the query form, such as `a=b,c in (d,e),!f`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a 400 status if the syntax, a key or a value is invalid.
     pub fn parse(text: &str) -> Result<Self, Status> {
         parse_requirements(text).map(|requirements| LabelSelector { requirements }).map_err(Status::bad_request)
     }
 
-    /// The object form (`matchLabels`, `matchExpressions`). An absent selector (null) matches nothing, an empty one everything.
+    /// Converts the object form (`matchLabels`, `matchExpressions`). A null selector matches
+    /// nothing and an empty one everything.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a key, value or operator is invalid.
     pub fn from_object(selector: &Value) -> Result<Self, SelectorError> {
         if selector.is_null() {
             let never = Requirement { key: String::new(), operator: Operator::In, values: vec![] };
@@ -65,12 +72,12 @@ impl LabelSelector {
             pairs.sort_by_key(|(key, _)| key.as_str());
             for (key, value) in pairs {
                 let value = value.as_str().ok_or_else(|| SelectorError::NonStringValue { key: key.to_string() })?;
-                requirements.push(checked(key, Operator::In, vec![value.to_owned()]).map_err(SelectorError::InvalidRequirement)?);
+                requirements.push(build_requirement(key, Operator::In, vec![value.to_owned()]).map_err(SelectorError::InvalidRequirement)?);
             }
         }
         for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
             let key = expression["key"].as_str().unwrap_or_default();
-            let values = texts(&expression["values"]);
+            let values = strings(&expression["values"]);
             let operator = match expression["operator"].as_str().unwrap_or_default() {
                 "In" => Operator::In,
                 "NotIn" => Operator::NotIn,
@@ -78,24 +85,24 @@ impl LabelSelector {
                 "DoesNotExist" => Operator::DoesNotExist,
                 other => return Err(SelectorError::UnknownOperator(other.to_owned())),
             };
-            requirements.push(checked(key, operator, values).map_err(SelectorError::InvalidRequirement)?);
+            requirements.push(build_requirement(key, operator, values).map_err(SelectorError::InvalidRequirement)?);
         }
         Ok(LabelSelector { requirements })
     }
 
-    /// Whether labels fulfil every requirement. Absent labels are an empty map.
+    /// Returns true if the labels satisfy every requirement. `None` is treated as an empty map.
     pub fn matches(&self, labels: Option<&Map>) -> bool {
         self.requirements.iter().all(|r| r.matches(labels.and_then(|l| l.get(&r.key)).and_then(Value::as_str)))
     }
 
-    /// Whether every object matches.
+    /// Returns true if the selector matches every object.
     pub fn is_empty(&self) -> bool {
         self.requirements.is_empty()
     }
 }
 
 impl Requirement {
-    /// Whether the value of the label (None: absent) fulfils this.
+    /// Returns true if the label value (`None` if absent) satisfies the requirement.
     pub fn matches(&self, value: Option<&str>) -> bool {
         let number = |text: &str| text.parse::<i64>().ok();
         let limit = || self.values.first().and_then(|v| number(v));
@@ -111,7 +118,7 @@ impl Requirement {
 }
 
 impl fmt::Display for LabelSelector {
-    /// The query form; parses back to the same selector.
+    /// Formats the selector in query form.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, requirement) in self.requirements.iter().enumerate() {
             if index > 0 {
@@ -133,40 +140,40 @@ impl fmt::Display for LabelSelector {
     }
 }
 
-fn texts(list: &Value) -> Vec<String> {
+fn strings(list: &Value) -> Vec<String> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-/// A requirement whose key, values and number of values fit.
-fn checked(key: &str, operator: Operator, values: Vec<String>) -> Result<Requirement, String> {
-    let mut faults = vec![];
-    let wrong = names::qualified_name(key);
-    if !wrong.is_empty() {
-        faults.push(format!("key: Invalid value: {key:?}: {}", wrong.join("; ")));
+/// Builds a requirement after validating its key and values.
+fn build_requirement(key: &str, operator: Operator, values: Vec<String>) -> Result<Requirement, String> {
+    let mut errors = vec![];
+    let messages = names::qualified_name(key);
+    if !messages.is_empty() {
+        errors.push(format!("key: Invalid value: {key:?}: {}", messages.join("; ")));
     }
-    let all = || Value::from(values.clone());
+    let all_values = || Value::from(values.clone());
     match operator {
         Operator::In | Operator::NotIn if values.is_empty() => {
-            faults.push("values: Invalid value: []: for 'in', 'notin' operators, values set can't be empty".to_owned());
+            errors.push("values: Invalid value: []: for 'in', 'notin' operators, values set can't be empty".to_owned());
         }
         Operator::Exists | Operator::DoesNotExist if !values.is_empty() => {
-            faults.push(format!("values: Invalid value: {}: values set must be empty for exists and does not exist", all()));
+            errors.push(format!("values: Invalid value: {}: values set must be empty for exists and does not exist", all_values()));
         }
         Operator::GreaterThan | Operator::LessThan if values.len() != 1 => {
-            faults.push(format!("values: Invalid value: {}: for 'Gt', 'Lt' operators, exactly one value is required", all()));
+            errors.push(format!("values: Invalid value: {}: for 'Gt', 'Lt' operators, exactly one value is required", all_values()));
         }
         Operator::GreaterThan | Operator::LessThan if values[0].parse::<i64>().is_err() => {
-            faults.push(format!("values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer", values[0]));
+            errors.push(format!("values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer", values[0]));
         }
         _ => {}
     }
     for (index, value) in values.iter().enumerate() {
-        let wrong = names::label_value(value);
-        if !wrong.is_empty() && faults.len() < crate::status::MAXIMUM_REPORTED_ERRORS {
-            faults.push(format!("values[{index}][{}]: Invalid value: {value:?}: {}", crate::status::shortened(key), wrong.join("; ")));
+        let messages = names::label_value(value);
+        if !messages.is_empty() && errors.len() < crate::status::MAX_REPORTED_ERRORS {
+            errors.push(format!("values[{index}][{}]: Invalid value: {value:?}: {}", crate::status::abbreviate(key), messages.join("; ")));
         }
     }
-    match faults.as_slice() {
+    match errors.as_slice() {
         [] => Ok(Requirement { key: key.into(), operator, values }),
         [one] => Err(one.clone()),
         several => Err(format!("[{}]", several.join(", "))),
@@ -175,124 +182,124 @@ fn checked(key: &str, operator: Operator, values: Vec<String>) -> Result<Require
 
 #[derive(Debug, Clone, PartialEq)]
 enum Token<'a> {
-    Word(&'a str),
-    Mark(&'a str),
+    Identifier(&'a str),
+    Symbol(&'a str),
 }
 
-fn tokens(text: &str) -> Vec<Token<'_>> {
-    const MARKS: &str = "=!(),><";
+fn tokenize(text: &str) -> Vec<Token<'_>> {
+    const SYMBOLS: &str = "=!(),><";
     let mut list = vec![];
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
-        let length = if MARKS.contains(first) {
+        let length = if SYMBOLS.contains(first) {
             if rest.starts_with("==") || rest.starts_with("!=") { 2 } else { 1 }
         } else {
-            rest.find(|c: char| c.is_whitespace() || MARKS.contains(c)).unwrap_or(rest.len())
+            rest.find(|c: char| c.is_whitespace() || SYMBOLS.contains(c)).unwrap_or(rest.len())
         };
         let (token, after) = rest.split_at(length);
-        list.push(if MARKS.contains(first) { Token::Mark(token) } else { Token::Word(token) });
+        list.push(if SYMBOLS.contains(first) { Token::Symbol(token) } else { Token::Identifier(token) });
         rest = after.trim_start();
     }
     list
 }
 
-/// The text of the token at `at`, as messages quote it; "" is the end.
-fn literal<'a>(tokens: &[Token<'a>], at: usize) -> &'a str {
-    match tokens.get(at) {
-        Some(Token::Word(text) | Token::Mark(text)) => text,
+/// Returns the token at `position` for error messages, or `""` at the end of input.
+fn literal<'a>(tokens: &[Token<'a>], position: usize) -> &'a str {
+    match tokens.get(position) {
+        Some(Token::Identifier(text) | Token::Symbol(text)) => text,
         None => "",
     }
 }
 
 fn parse_requirements(text: &str) -> Result<Vec<Requirement>, String> {
-    let tokens = tokens(text);
+    let tokens = tokenize(text);
     let mut requirements = vec![];
-    let mut at = 0;
-    while at < tokens.len() {
-        if !begins_requirement(&tokens, at) {
-            return Err(format!("found '{}', expected: !, identifier, or 'end of string'", literal(&tokens, at)));
+    let mut position = 0;
+    while position < tokens.len() {
+        if !begins_requirement(&tokens, position) {
+            return Err(format!("found '{}', expected: !, identifier, or 'end of string'", literal(&tokens, position)));
         }
-        let (requirement, next) = parse_one(&tokens, at).map_err(|why| format!("unable to parse requirement: {why}"))?;
+        let (requirement, next) = parse_requirement(&tokens, position).map_err(|error| format!("unable to parse requirement: {error}"))?;
         requirements.push(requirement);
         match tokens.get(next) {
             None => break,
-            Some(Token::Mark(",")) if begins_requirement(&tokens, next + 1) => at = next + 1,
-            Some(Token::Mark(",")) => return Err(format!("found '{}', expected: identifier after ','", literal(&tokens, next + 1))),
+            Some(Token::Symbol(",")) if begins_requirement(&tokens, next + 1) => position = next + 1,
+            Some(Token::Symbol(",")) => return Err(format!("found '{}', expected: identifier after ','", literal(&tokens, next + 1))),
             Some(_) => return Err(format!("found '{}', expected: ',' or 'end of string'", literal(&tokens, next))),
         }
     }
     Ok(requirements)
 }
 
-fn begins_requirement(tokens: &[Token<'_>], at: usize) -> bool {
-    matches!(tokens.get(at), Some(Token::Word(_) | Token::Mark("!")))
+fn begins_requirement(tokens: &[Token<'_>], position: usize) -> bool {
+    matches!(tokens.get(position), Some(Token::Identifier(_) | Token::Symbol("!")))
 }
 
-/// One requirement starting at `at`; also the index of the token after it.
-fn parse_one(tokens: &[Token<'_>], at: usize) -> Result<(Requirement, usize), String> {
-    let absent = tokens[at] == Token::Mark("!");
-    let at = if absent { at + 1 } else { at };
-    let Some(Token::Word(key)) = tokens.get(at) else {
-        return Err(format!("found '{}', expected: identifier", literal(tokens, at)));
+/// Parses the requirement at `position` and returns it with the next token's position.
+fn parse_requirement(tokens: &[Token<'_>], position: usize) -> Result<(Requirement, usize), String> {
+    let negated = tokens[position] == Token::Symbol("!");
+    let position = if negated { position + 1 } else { position };
+    let Some(Token::Identifier(key)) = tokens.get(position) else {
+        return Err(format!("found '{}', expected: identifier", literal(tokens, position)));
     };
-    let wrong = names::qualified_name(key);
-    if !wrong.is_empty() {
-        // Upstream has no path for the key of a selector in a query, and says so.
-        return Err(format!("<nil>: Invalid value: {key:?}: {}", wrong.join("; ")));
+    let messages = names::qualified_name(key);
+    if !messages.is_empty() {
+        // Upstream has no field path here and prints "<nil>".
+        return Err(format!("<nil>: Invalid value: {key:?}: {}", messages.join("; ")));
     }
-    if absent {
-        return Ok((checked(key, Operator::DoesNotExist, vec![])?, at + 1));
+    if negated {
+        return Ok((build_requirement(key, Operator::DoesNotExist, vec![])?, position + 1));
     }
-    match tokens.get(at + 1) {
-        None | Some(Token::Mark(",")) => Ok((checked(key, Operator::Exists, vec![])?, at + 1)),
-        Some(Token::Mark(mark @ ("=" | "==" | "!=" | ">" | "<"))) => {
-            let (value, next) = match tokens.get(at + 2) {
-                Some(Token::Word(word)) => (*word, at + 3),
-                None | Some(Token::Mark(",")) => ("", at + 2),
-                Some(_) => return Err(format!("found '{}', expected: identifier", literal(tokens, at + 2))),
+    match tokens.get(position + 1) {
+        None | Some(Token::Symbol(",")) => Ok((build_requirement(key, Operator::Exists, vec![])?, position + 1)),
+        Some(Token::Symbol(symbol @ ("=" | "==" | "!=" | ">" | "<"))) => {
+            let (value, next) = match tokens.get(position + 2) {
+                Some(Token::Identifier(word)) => (*word, position + 3),
+                None | Some(Token::Symbol(",")) => ("", position + 2),
+                Some(_) => return Err(format!("found '{}', expected: identifier", literal(tokens, position + 2))),
             };
-            let operator = match *mark {
+            let operator = match *symbol {
                 "!=" => Operator::NotIn,
                 ">" => Operator::GreaterThan,
                 "<" => Operator::LessThan,
                 _ => Operator::In,
             };
-            Ok((checked(key, operator, vec![value.to_owned()])?, next))
+            Ok((build_requirement(key, operator, vec![value.to_owned()])?, next))
         }
-        Some(Token::Word(name @ ("in" | "notin"))) => {
+        Some(Token::Identifier(name @ ("in" | "notin"))) => {
             let operator = if *name == "in" { Operator::In } else { Operator::NotIn };
-            let (values, next) = parse_set(tokens, at + 2)?;
-            Ok((checked(key, operator, values)?, next))
+            let (values, next) = parse_set(tokens, position + 2)?;
+            Ok((build_requirement(key, operator, values)?, next))
         }
-        Some(_) => Err(format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", literal(tokens, at + 1))),
+        Some(_) => Err(format!("found '{}', expected: in, notin, =, ==, !=, gt, lt", literal(tokens, position + 1))),
     }
 }
 
-/// `(a,b)`; an empty place is the empty value, also the only one of `()`.
-fn parse_set(tokens: &[Token<'_>], at: usize) -> Result<(Vec<String>, usize), String> {
-    if tokens.get(at) != Some(&Token::Mark("(")) {
-        return Err(format!("found '{}' expected: '('", literal(tokens, at)));
+/// Parses a set such as `(a,b)`. An empty slot is the empty string, so `()` has one value.
+fn parse_set(tokens: &[Token<'_>], position: usize) -> Result<(Vec<String>, usize), String> {
+    if tokens.get(position) != Some(&Token::Symbol("(")) {
+        return Err(format!("found '{}' expected: '('", literal(tokens, position)));
     }
     let mut values: Vec<String> = vec![];
     let mut current: Option<&str> = None;
-    let mut at = at + 1;
-    if !matches!(tokens.get(at), Some(Token::Word(_) | Token::Mark("," | ")"))) {
-        return Err(format!("found '{}', expected: ',', ')' or identifier", literal(tokens, at)));
+    let mut position = position + 1;
+    if !matches!(tokens.get(position), Some(Token::Identifier(_) | Token::Symbol("," | ")"))) {
+        return Err(format!("found '{}', expected: ',', ')' or identifier", literal(tokens, position)));
     }
     loop {
-        match tokens.get(at) {
-            Some(Token::Word(word)) if current.is_none() => current = Some(*word),
-            Some(Token::Mark(",")) => values.push(current.take().unwrap_or_default().to_owned()),
-            Some(Token::Mark(")")) => {
+        match tokens.get(position) {
+            Some(Token::Identifier(word)) if current.is_none() => current = Some(*word),
+            Some(Token::Symbol(",")) => values.push(current.take().unwrap_or_default().to_owned()),
+            Some(Token::Symbol(")")) => {
                 values.push(current.unwrap_or_default().to_owned());
                 values.sort();
                 values.dedup();
-                return Ok((values, at + 1));
+                return Ok((values, position + 1));
             }
-            _ if current.is_some() => return Err(format!("found '{}', expected: ',' or ')'", literal(tokens, at))),
-            _ => return Err(format!("found '{}', expected: ',', or identifier", literal(tokens, at))),
+            _ if current.is_some() => return Err(format!("found '{}', expected: ',' or ')'", literal(tokens, position))),
+            _ => return Err(format!("found '{}', expected: ',', or identifier", literal(tokens, position))),
         }
-        at += 1;
+        position += 1;
     }
 }
 

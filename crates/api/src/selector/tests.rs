@@ -1,4 +1,4 @@
-//! Cases of label and field selectors. In: nothing. Never: anything but assertions.
+//! Tests for label and field selectors.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -71,7 +71,7 @@ fn bad_label_selectors_are_400() {
 }
 
 #[test]
-fn the_message_says_what_was_found() {
+fn parse_errors_match_upstream() {
     for (text, message) in [
         ("a b", "unable to parse requirement: found 'b', expected: in, notin, =, ==, !=, gt, lt"),
         ("a=b c", "found 'c', expected: ',' or 'end of string'"),

@@ -1,7 +1,4 @@
-//! Ports that every machine has for a Service.
-//!
-//! In: a Service, numbers that others have. Out: a free number for each of its ports, and one for its health checks. Never: a lookup;
-//! randomness (the caller brings it).
+//! Node port allocation for Services. The caller supplies the ports in use and the randomness.
 
 use crate::status::FieldError;
 use piecework_json::{Value, json};
@@ -11,30 +8,32 @@ use std::{
 };
 
 const RANGE: RangeInclusive<i64> = 30_000..=32_767;
-/// Node ports at the start of the range that are given only to those who ask for them (upstream's static band).
+/// Size of the static band at the start of the range, which is kept for explicit requests until the
+/// rest is exhausted.
 const STATIC_NODE_PORTS: i64 = 86;
 
-/// Whether a Service of this type is reached from outside of the cluster.
-pub fn possible(service: &Value) -> bool {
+/// Returns true if the Service's type can have node ports.
+pub fn is_supported(service: &Value) -> bool {
     matches!(service["spec"]["type"].as_str(), Some("LoadBalancer" | "NodePort"))
 }
 
-/// Whether load balancers ask every node if the Service has Pods there: not all nodes pass its connections on.
-pub fn is_checked(service: &Value) -> bool {
+/// Returns true if the Service needs a health check node port, through which load balancers find
+/// the nodes with local Pods.
+pub fn needs_health_check(service: &Value) -> bool {
     service["spec"]["type"] == "LoadBalancer" && service["spec"]["externalTrafficPolicy"] == "Local"
 }
 
-/// The number where they ask. Other Services have none, whatever they say.
-pub fn for_checks(service: &Value) -> Option<i64> {
-    service["spec"]["healthCheckNodePort"].as_i64().filter(|number| *number != 0 && is_checked(service))
+/// Returns `healthCheckNodePort` if it is set and applies to this Service.
+pub fn health_check_port(service: &Value) -> Option<i64> {
+    service["spec"]["healthCheckNodePort"].as_i64().filter(|number| *number != 0 && needs_health_check(service))
 }
 
-/// Whether each port is to have a number, also when nobody names one.
-fn chosen(service: &Value) -> bool {
-    possible(service) && (service["spec"]["type"] == "NodePort" || service["spec"]["allocateLoadBalancerNodePorts"] != false)
+/// Returns true if ports without a `nodePort` are assigned one.
+fn allocates_automatically(service: &Value) -> bool {
+    is_supported(service) && (service["spec"]["type"] == "NodePort" || service["spec"]["allocateLoadBalancerNodePorts"] != false)
 }
 
-/// The number of one port, if it has one.
+/// Returns a Service port's `nodePort`, if set.
 pub fn number(port: &Value) -> Option<i64> {
     port["nodePort"].as_i64().filter(|number| *number != 0)
 }
@@ -43,75 +42,77 @@ fn ports(service: &Value) -> impl Iterator<Item = &Value> {
     service["spec"]["ports"].as_array().into_iter().flatten()
 }
 
-/// Numbers of these Services.
+/// Returns all node ports of the given Services, including health check ports.
 pub fn in_use<'a>(services: impl IntoIterator<Item = &'a Value>) -> BTreeSet<i64> {
-    services.into_iter().flat_map(|service| ports(service).filter_map(number).chain(for_checks(service))).collect()
+    services.into_iter().flat_map(|service| ports(service).filter_map(number).chain(health_check_port(service))).collect()
 }
 
-/// Whether the Service needs a number, or names one, that it did not have before.
-pub fn asks(service: &Value, old: Option<&Value>) -> bool {
-    let lacks = chosen(service) && ports(service).any(|port| number(port).is_none());
-    let lacks = lacks || (is_checked(service) && for_checks(service).is_none());
-    // One number for two purposes is no new number, but it is one too few.
-    let lacks = lacks || for_checks(service).is_some_and(|asked| ports(service).any(|port| number(port) == Some(asked)));
-    possible(service) && (lacks || !in_use([service]).is_subset(&in_use(old)))
+/// Returns true if the Service lacks a node port or requests one that `old` did not have.
+pub fn needs_allocation(service: &Value, old: Option<&Value>) -> bool {
+    let missing = allocates_automatically(service) && ports(service).any(|port| number(port).is_none());
+    let missing = missing || (needs_health_check(service) && health_check_port(service).is_none());
+    // A health check port that collides with a Service port must also go through allocation.
+    let missing = missing || health_check_port(service).is_some_and(|requested| ports(service).any(|port| number(port) == Some(requested)));
+    is_supported(service) && (missing || !in_use([service]).is_subset(&in_use(old)))
 }
 
-/// What is wrong with a number that the Service names. `used`: those of all others.
-pub fn refusal(service: &Value, used: &BTreeSet<i64>) -> Option<FieldError> {
-    let refused = |path: String, number: i64, taken: bool| {
-        let why = match RANGE.contains(&number) {
+/// Returns an error for the first requested port that is out of range or taken. `used` holds the
+/// ports of all other Services.
+pub fn validate_requested(service: &Value, used: &BTreeSet<i64>) -> Option<FieldError> {
+    let check = |path: String, number: i64, taken: bool| {
+        let message = match RANGE.contains(&number) {
             false => format!("provided port is not in the valid range. The range of valid ports is {}-{}", RANGE.start(), RANGE.end()),
             true if taken => "provided port is already allocated".to_owned(),
             true => return None,
         };
-        Some(FieldError::invalid(path, number, why))
+        Some(FieldError::invalid(path, number, message))
     };
-    let of_port = ports(service).enumerate().find_map(|(index, port)| {
+    let port_error = ports(service).enumerate().find_map(|(index, port)| {
         let number = number(port)?;
-        refused(format!("spec.ports[{index}].nodePort"), number, used.contains(&number))
+        check(format!("spec.ports[{index}].nodePort"), number, used.contains(&number))
     });
-    of_port.or_else(|| {
-        let asked = for_checks(service)?;
-        let taken = used.contains(&asked) || ports(service).any(|port| number(port) == Some(asked));
-        refused("spec.healthCheckNodePort".to_owned(), asked, taken)
+    port_error.or_else(|| {
+        let requested = health_check_port(service)?;
+        let taken = used.contains(&requested) || ports(service).any(|port| number(port) == Some(requested));
+        check("spec.healthCheckNodePort".to_owned(), requested, taken)
     })
 }
 
-/// Numbers for the ports, and for the health checks, if they lack one; looked for from `random` on. False: all are taken.
-pub fn choose(service: &mut Value, mut used: BTreeSet<i64>, random: u32) -> bool {
+/// Assigns missing node ports and the health check port, starting at a `random` offset. Returns
+/// false if the range is full.
+pub fn allocate(service: &mut Value, mut used: BTreeSet<i64>, random: u32) -> bool {
     used.extend(in_use([&*service]));
-    if chosen(service) && !choose_for_ports(service, &mut used, random) {
+    if allocates_automatically(service) && !allocate_for_ports(service, &mut used, random) {
         return false;
     }
-    if is_checked(service) && for_checks(service).is_none() {
-        let Some(found) = free(&used, random) else { return false };
-        service["spec"]["healthCheckNodePort"] = json!(found);
+    if needs_health_check(service) && health_check_port(service).is_none() {
+        let Some(allocated) = find_free(&used, random) else { return false };
+        service["spec"]["healthCheckNodePort"] = json!(allocated);
     }
     true
 }
 
-fn choose_for_ports(service: &mut Value, used: &mut BTreeSet<i64>, random: u32) -> bool {
-    // What has one number inside the cluster has one outside, as DNS over UDP and TCP.
-    let mut same: BTreeMap<Option<i64>, i64> = ports(service).filter_map(|port| Some((port["port"].as_i64(), number(port)?))).collect();
+fn allocate_for_ports(service: &mut Value, used: &mut BTreeSet<i64>, random: u32) -> bool {
+    // Entries with the same Service port share a node port, as with DNS over UDP and TCP.
+    let mut by_service_port: BTreeMap<Option<i64>, i64> = ports(service).filter_map(|port| Some((port["port"].as_i64(), number(port)?))).collect();
     let protocol = |port: &Value| port["protocol"].as_str().unwrap_or("TCP").to_owned();
-    let mut own: BTreeSet<(String, i64)> = ports(service).filter_map(|port| Some((protocol(port), number(port)?))).collect();
+    let mut assigned: BTreeSet<(String, i64)> = ports(service).filter_map(|port| Some((protocol(port), number(port)?))).collect();
     for port in service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
         if number(port).is_some() || !port.is_object() {
             continue;
         }
-        let inside = port["port"].as_i64();
-        let shared = same.get(&inside).copied().filter(|number| !own.contains(&(protocol(port), *number)));
-        let Some(found) = shared.or_else(|| free(used, random)) else { return false };
-        own.insert((protocol(port), found));
-        used.insert(found);
-        same.insert(inside, found);
-        port["nodePort"] = json!(found);
+        let service_port = port["port"].as_i64();
+        let shared = by_service_port.get(&service_port).copied().filter(|number| !assigned.contains(&(protocol(port), *number)));
+        let Some(allocated) = shared.or_else(|| find_free(used, random)) else { return false };
+        assigned.insert((protocol(port), allocated));
+        used.insert(allocated);
+        by_service_port.insert(service_port, allocated);
+        port["nodePort"] = json!(allocated);
     }
     true
 }
 
-fn free(used: &BTreeSet<i64>, random: u32) -> Option<i64> {
+fn find_free(used: &BTreeSet<i64>, random: u32) -> Option<i64> {
     let (first, end) = (RANGE.start() + STATIC_NODE_PORTS, RANGE.end() + 1);
     let dynamic = (0..end - first).map(|step| first + (i64::from(random) + step) % (end - first));
     dynamic.chain(*RANGE.start()..first).find(|number| !used.contains(number))
@@ -127,11 +128,11 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_which_numbers() {
-        let without = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]}});
+    fn allocates_node_ports() {
+        let no_node_ports = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": [{"port": 80}]}});
         let rows: [(Value, &[i64]); 6] = [
             (service("ClusterIP", json!([{"port": 80}])), &[]),
-            (without, &[]),
+            (no_node_ports, &[]),
             (service("LoadBalancer", json!([{"port": 80}])), &[30_087]),
             (
                 service("NodePort", json!([{"port": 80, "nodePort": 30_088}, {"port": 81}, {"port": 82, "nodePort": 0}])),
@@ -147,15 +148,15 @@ mod tests {
             ),
         ];
         for (mut service, expected) in rows {
-            assert_eq!(asks(&service, None), !expected.is_empty(), "{service}");
-            assert!(choose(&mut service, BTreeSet::from([30_086]), 0), "{service}");
+            assert_eq!(needs_allocation(&service, None), !expected.is_empty(), "{service}");
+            assert!(allocate(&mut service, BTreeSet::from([30_086]), 0), "{service}");
             assert_eq!(ports(&service).filter_map(number).collect::<Vec<_>>(), expected, "{service}");
-            assert!(!asks(&service, Some(&service)), "{service}");
+            assert!(!needs_allocation(&service, Some(&service)), "{service}");
         }
     }
 
     #[test]
-    fn load_balancers_have_a_number_to_ask_at() {
+    fn allocates_health_check_port() {
         let rows = [
             ("LoadBalancer", "Cluster", Value::Null, None),
             ("NodePort", "Local", Value::Null, None),
@@ -163,40 +164,40 @@ mod tests {
             ("LoadBalancer", "Local", json!(0), Some(30_088)),
             ("LoadBalancer", "Local", json!(30_100), Some(30_100)),
         ];
-        for (kind, policy, asked, expected) in rows {
+        for (kind, policy, requested, expected) in rows {
             let mut service = service(kind, json!([{"port": 80, "nodePort": 30_087}]));
             service["spec"]["externalTrafficPolicy"] = json!(policy);
-            service["spec"]["healthCheckNodePort"] = asked;
-            let had = service.clone();
-            assert!(choose(&mut service, BTreeSet::from([30_086]), 0), "{service}");
-            assert_eq!(for_checks(&service), expected, "{service}");
-            assert_eq!(asks(&had, Some(&service)), had != service, "{had}");
+            service["spec"]["healthCheckNodePort"] = requested;
+            let original = service.clone();
+            assert!(allocate(&mut service, BTreeSet::from([30_086]), 0), "{service}");
+            assert_eq!(health_check_port(&service), expected, "{service}");
+            assert_eq!(needs_allocation(&original, Some(&service)), original != service, "{original}");
             assert_eq!(in_use([&service]).len(), 1 + usize::from(expected.is_some()), "{service}");
         }
-        let mut without =
+        let mut no_node_ports =
             json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "allocateLoadBalancerNodePorts": false}});
-        assert!(choose(&mut without, BTreeSet::new(), 0));
-        assert_eq!(for_checks(&without), Some(30_086));
-        // Taken by another Service, by one of its own ports, and out of the range.
-        for (number, why) in [(30_080, "already allocated"), (30_087, "already allocated"), (80, "not in the valid range")] {
+        assert!(allocate(&mut no_node_ports, BTreeSet::new(), 0));
+        assert_eq!(health_check_port(&no_node_ports), Some(30_086));
+        // Used by another Service, used by the same Service, and out of range.
+        for (number, message) in [(30_080, "already allocated"), (30_087, "already allocated"), (80, "not in the valid range")] {
             let mut service = service("LoadBalancer", json!([{"port": 80, "nodePort": 30_087}]));
             service["spec"]["externalTrafficPolicy"] = json!("Local");
             service["spec"]["healthCheckNodePort"] = json!(number);
-            let refused = refusal(&service, &BTreeSet::from([30_080])).unwrap().to_string();
-            assert!(refused.starts_with("spec.healthCheckNodePort: ") && refused.contains(why), "{refused}");
+            let error = validate_requested(&service, &BTreeSet::from([30_080])).unwrap().to_string();
+            assert!(error.starts_with("spec.healthCheckNodePort: ") && error.contains(message), "{error}");
         }
     }
 
     #[test]
-    fn the_range_is_used_up() {
+    fn fails_when_range_is_exhausted() {
         let mut used: BTreeSet<i64> = (30_086..=32_767).collect();
-        assert_eq!(free(&used, 7), Some(30_000), "the static band comes last");
+        assert_eq!(find_free(&used, 7), Some(30_000), "the static band comes last");
         used.extend(RANGE);
-        assert!(!choose(&mut service("NodePort", json!([{"port": 80}])), used, u32::MAX));
+        assert!(!allocate(&mut service("NodePort", json!([{"port": 80}])), used, u32::MAX));
     }
 
     #[test]
-    fn numbers_that_cannot_be_had() {
+    fn rejects_unavailable_ports() {
         let used = BTreeSet::from([30_080]);
         for (number, expected) in [
             (30_081, None),
@@ -208,8 +209,8 @@ mod tests {
                 ),
             ),
         ] {
-            let asked = service("NodePort", json!([{"port": 80, "nodePort": number}]));
-            assert_eq!(refusal(&asked, &used).map(|error| error.to_string()).as_deref(), expected);
+            let requested = service("NodePort", json!([{"port": 80, "nodePort": number}]));
+            assert_eq!(validate_requested(&requested, &used).map(|error| error.to_string()).as_deref(), expected);
         }
     }
 }

@@ -1,14 +1,14 @@
-//! One broken rule of one field, in the words of Kubernetes (spec/api.md 6.8).
+//! Field validation errors in the Kubernetes format (spec/api.md 6.8).
 //!
-//! In: a path, the value, what is wrong. Out: the text of a cause. Never: more of a request than `MAXIMUM_SHOWN_BYTES`.
+//! Paths and string values from the request are truncated to `MAX_ECHOED_BYTES`.
 
 use std::fmt;
 
 use piecework_json::Value;
 
-use super::{Cause, shortened};
+use super::{Cause, abbreviate};
 
-/// The kinds of broken rules.
+/// The category of a field error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldErrorKind {
     Required,
@@ -23,7 +23,7 @@ pub enum FieldErrorKind {
 }
 
 impl FieldErrorKind {
-    /// The TYPE of the rendered text.
+    /// Returns the `TYPE` part of the error message.
     pub fn text(self) -> &'static str {
         match self {
             Self::Required => "Required value",
@@ -37,7 +37,7 @@ impl FieldErrorKind {
             Self::Internal => "Internal error",
         }
     }
-    /// The cause's `reason`.
+    /// Returns the `reason` of the corresponding Status cause.
     pub fn cause_reason(self) -> &'static str {
         match self {
             Self::Required => "FieldValueRequired",
@@ -53,75 +53,75 @@ impl FieldErrorKind {
     }
 }
 
-/// One broken rule: rendered as `PATH: TYPE[: VALUE]: DETAIL`.
+/// A validation error, rendered as `PATH: TYPE[: VALUE]: DETAIL`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FieldError {
     pub kind: FieldErrorKind,
-    /// `spec.template.spec.containers[0].image`.
+    /// Field path, such as `spec.template.spec.containers[0].image`.
     pub path: String,
-    /// As JSON; None for Required, Forbidden, Too long.
+    /// The offending value as JSON. `None` for `Required`, `Forbidden` and `TooLong`.
     pub value: Option<String>,
     pub detail: String,
 }
 
 impl FieldError {
     pub(super) fn new(kind: FieldErrorKind, path: impl Into<String>, value: Option<Value>, detail: impl Into<String>) -> Self {
-        let shown = |value: Value| match value {
-            Value::String(text) => Value::from(&*shortened(&text)).to_string(),
+        let render = |value: Value| match value {
+            Value::String(text) => Value::from(&*abbreviate(&text)).to_string(),
             other => other.to_string(),
         };
-        FieldError { kind, path: shortened(&path.into()).into_owned(), value: value.map(shown), detail: detail.into() }
+        FieldError { kind, path: abbreviate(&path.into()).into_owned(), value: value.map(render), detail: detail.into() }
     }
-    /// A value must be there. `detail` may be empty.
+    /// Reports a missing value. `detail` may be empty.
     pub fn required(path: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Required, path, None, detail)
     }
-    /// The value breaks a rule.
+    /// Reports an invalid value.
     pub fn invalid(path: impl Into<String>, value: impl Into<Value>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Invalid, path, Some(value.into()), detail)
     }
-    /// The value is not one of a fixed list.
+    /// Reports a value that is not in `supported`.
     pub fn not_supported(path: impl Into<String>, value: impl Into<Value>, supported: &[&str]) -> Self {
         let list: Vec<String> = supported.iter().map(|s| format!("\"{s}\"")).collect();
         Self::new(FieldErrorKind::NotSupported, path, Some(value.into()), format!("supported values: {}", list.join(", ")))
     }
-    /// The value occurs twice.
+    /// Reports a duplicate value.
     pub fn duplicate(path: impl Into<String>, value: impl Into<Value>) -> Self {
         Self::new(FieldErrorKind::Duplicate, path, Some(value.into()), "")
     }
-    /// The value refers to something that is not there.
+    /// Reports a reference to something that does not exist.
     pub fn not_found(path: impl Into<String>, value: impl Into<Value>) -> Self {
         Self::new(FieldErrorKind::NotFound, path, Some(value.into()), "")
     }
-    /// The field may not be set (or changed) here.
+    /// Reports a field that may not be set or changed.
     pub fn forbidden(path: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Forbidden, path, None, detail)
     }
-    /// A text longer than `limit` bytes; the value is not echoed.
+    /// Reports a string longer than `limit` bytes, without echoing it.
     pub fn too_long(path: impl Into<String>, limit: usize) -> Self {
         let bytes = if limit == 1 { "byte" } else { "bytes" };
         Self::new(FieldErrorKind::TooLong, path, None, format!("may not be more than {limit} {bytes}"))
     }
-    /// A list of `actual` items where `limit` are allowed.
+    /// Reports a list with more than `limit` items.
     pub fn too_many(path: impl Into<String>, actual: usize, limit: usize) -> Self {
         let items = if limit == 1 { "item" } else { "items" };
         Self::new(FieldErrorKind::TooMany, path, Some(Value::from(actual)), format!("must have at most {limit} {items}"))
     }
-    /// A rule could not be checked.
+    /// Reports a check that could not be performed.
     pub fn internal(path: impl Into<String>, detail: impl Into<String>) -> Self {
         Self::new(FieldErrorKind::Internal, path, None, detail)
     }
-    /// Shows this instead of the value: what upstream spells as its internal type, whose fields have an order.
-    pub(crate) fn showing(mut self, fields: &[(&str, String)]) -> Self {
-        self.value = Some(structure(fields));
+    /// Replaces the value with an ordered struct, matching how upstream prints its internal types.
+    pub(crate) fn with_struct_value(mut self, fields: &[(&str, String)]) -> Self {
+        self.value = Some(format_struct(fields));
         self
     }
-    /// The same of a type whose JSON has these names.
-    pub(crate) fn showing_fields(mut self, value: &Value, names: &[&str]) -> Self {
-        self.value = Some(in_order(value, names));
+    /// Replaces the value with the named fields of `value`, in that order.
+    pub(crate) fn with_ordered_value(mut self, value: &Value, names: &[&str]) -> Self {
+        self.value = Some(format_ordered(value, names));
         self
     }
-    /// `TYPE[: VALUE][: DETAIL]`: the cause's message, and the rendered text without its path.
+    /// Returns the message without its path: `TYPE[: VALUE][: DETAIL]`.
     pub fn body(&self) -> String {
         let mut text = self.kind.text().to_owned();
         if let Some(value) = &self.value {
@@ -134,26 +134,27 @@ impl FieldError {
         }
         text
     }
-    /// As a cause of a Status.
+    /// Converts the error to a Status cause.
     pub fn cause(&self) -> Cause {
         Cause { reason: self.kind.cause_reason().into(), message: self.body(), field: self.path.clone() }
     }
 }
 
-/// Objects as upstream prints them: the fields of its type in their order. `value`: one object, or a list of them.
-pub(crate) fn in_order(value: &Value, names: &[&str]) -> String {
+/// Formats an object or list of objects with the fields in the order of `names`, as upstream prints
+/// them.
+pub(crate) fn format_ordered(value: &Value, names: &[&str]) -> String {
     match value {
-        Value::Array(all) => format!("[{}]", all.iter().map(|one| in_order(one, names)).collect::<Vec<_>>().join(",")),
+        Value::Array(items) => format!("[{}]", items.iter().map(|item| format_ordered(item, names)).collect::<Vec<_>>().join(",")),
         Value::Object(fields) => {
-            let known = names.iter().filter_map(|name| Some((*name, fields.get(name)?.to_string())));
-            structure(&known.collect::<Vec<_>>())
+            let present = names.iter().filter_map(|name| Some((*name, fields.get(name)?.to_string())));
+            format_struct(&present.collect::<Vec<_>>())
         }
         other => other.to_string(),
     }
 }
 
-/// A JSON object with its fields, given as JSON, in this order.
-pub(crate) fn structure(fields: &[(&str, String)]) -> String {
+/// Formats a JSON object from ordered, already serialized fields.
+pub(crate) fn format_struct(fields: &[(&str, String)]) -> String {
     let fields: Vec<String> = fields.iter().map(|(name, value)| format!("\"{name}\":{value}")).collect();
     format!("{{{}}}", fields.join(","))
 }

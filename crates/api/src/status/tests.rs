@@ -1,4 +1,4 @@
-//! Cases of the Status constructors: message, reason, code and details of spec/api.md 6.8. In: nothing. Never: anything but assertions.
+//! Tests for the Status constructors (spec/api.md 6.8).
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -30,14 +30,14 @@ fn code_reason_message_and_details_kind() {
             Some("jobs"),
         ),
         (
-            Status::no_free_name(job(), "pi-x"),
+            Status::generated_name_conflict(job(), "pi-x"),
             409,
             "AlreadyExists",
             r#"jobs.batch "pi-x" already exists, the server was not able to generate a unique name for the object"#,
             Some("jobs"),
         ),
         (
-            Status::not_as_expected(job(), "pi", "why"),
+            Status::precondition_failed(job(), "pi", "why"),
             409,
             "Conflict",
             r#"Operation cannot be fulfilled on Job.batch "pi": why"#,
@@ -71,13 +71,13 @@ fn code_reason_message_and_details_kind() {
         assert_eq!((status.code, status.reason.as_str(), status.message.as_str()), (code, reason, message));
         assert_eq!(status.details.as_ref().map(|d| d.kind.as_str()), kind, "{message}");
         assert_eq!(status.status, "Failure");
-        let back: Status = piecework_json::from_value(&piecework_json::to_value(&status).unwrap()).unwrap();
-        assert_eq!(back, status);
+        let decoded: Status = piecework_json::from_value(&piecework_json::to_value(&status).unwrap()).unwrap();
+        assert_eq!(decoded, status);
     }
 }
 
 #[test]
-fn delete_success_is_exactly_the_wire_form() {
+fn delete_success_matches_wire_format() {
     let value = piecework_json::to_value(Status::success(job(), "pi", "U")).unwrap();
     assert_eq!(
         value,
@@ -122,13 +122,13 @@ fn invalid_names_the_kind_and_lists_every_cause() {
     );
     assert_eq!(Status::invalid(pod(), "p", vec![]).message, r#"Pod "p" is invalid"#);
     let options =
-        Status::invalid_of("", "PodLogOptions", "p", vec![FieldError::invalid("tailLines", -1, "must be greater than or equal to 0")]);
+        Status::invalid_for_kind("", "PodLogOptions", "p", vec![FieldError::invalid("tailLines", -1, "must be greater than or equal to 0")]);
     assert_eq!(options.message, r#"PodLogOptions "p" is invalid: tailLines: Invalid value: -1: must be greater than or equal to 0"#);
     assert_eq!(Status::invalid_options("ListOptions", vec![]).details.unwrap().group, "meta.k8s.io");
 }
 
 #[test]
-fn causes_that_clients_look_for() {
+fn sets_well_known_causes() {
     let status = Status::timeout("Too large resource version: 9, current: 5", Some(Status::version_too_large_cause()));
     assert!(status.has_cause("ResourceVersionTooLarge"));
     assert_eq!(status.retry_after_seconds(), Some(1));

@@ -10,14 +10,15 @@ use piecework_json::{Value, json};
 
 pub(crate) fn prepare_job(object: &mut Value, _now: Timestamp) {
     object["status"] = json!({});
-    // What is missing in a Job without a spec is said of its fields.
+    // With an empty spec, validation reports the individual missing fields.
     if !object["spec"].is_object() {
         object["spec"] = json!({});
     }
     if object["spec"]["manualSelector"] != true {
         generate_selector(object);
     }
-    // The generated labels are seen on an unlabelled Job, as on every later read (spec/jobs.md 2.2, 4).
+    // An unlabelled Job inherits the generated labels, as it would on a later read
+    // (spec/jobs.md 2.2, 4).
     defaults::apply_to_job(object);
 }
 
@@ -25,7 +26,8 @@ pub(crate) fn prepare_job_status(new: &mut Value, _old: &Value) {
     fill_conditions(new, &json!({"lastProbeTime": null, "lastTransitionTime": null}));
 }
 
-/// Labels and selector of a Job that does not bring its own (spec/jobs.md 2.4).
+/// Generates the template labels and selector of a Job without a manual selector
+/// (spec/jobs.md 2.4).
 fn generate_selector(job: &mut Value) {
     let (name, uid) = (meta::name(job).to_owned(), meta::uid(job).to_owned());
     let Some(spec) = job.get_mut("spec").filter(|s| s.is_object()) else { return };
@@ -41,7 +43,7 @@ fn generate_selector(job: &mut Value) {
     if !spec["selector"].is_object() {
         spec["selector"] = json!({});
     }
-    let selector = spec["selector"].as_object_mut().expect("was made an object on the line before");
+    let selector = spec["selector"].as_object_mut().expect("initialized as an object above");
     labels_map(selector, "matchLabels").get_or_insert_with(CONTROLLER_UID_LABELS[1], || json!(uid));
 }
 

@@ -16,10 +16,10 @@ pub(crate) fn prepare_namespace(object: &mut Value, _now: Timestamp) {
     object["status"] = json!({"phase": "Active"});
 }
 
-/// What upstream always writes, empty or not.
+/// Adds the fields that upstream always serializes, even when empty.
 pub(crate) fn fill_event_fields(event: &mut Value) {
-    let always = json!({
+    let defaults = json!({
         "source": {}, "firstTimestamp": null, "lastTimestamp": null, "eventTime": null, "reportingComponent": "", "reportingInstance": "",
     });
-    fill(event, &always);
+    fill(event, &defaults);
 }

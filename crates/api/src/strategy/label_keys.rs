@@ -1,49 +1,48 @@
-//! `matchLabelKeys` and `mismatchLabelKeys` of a new Pod: what they ask for becomes part of the selector beside them, with the Pod's own
-//! values, so that whoever places Pods reads selectors only.
-//!
-//! In: the Pod. Out: the same Pod with longer selectors. Never: a rule about the keys (`validation::pod`).
+//! Merges a new Pod's `matchLabelKeys` and `mismatchLabelKeys` into the adjacent label selectors,
+//! so the scheduler only needs to read selectors.
 
-use crate::defaults::each;
+use crate::defaults::items_mut;
 use piecework_json::{Value, json};
 
-/// Terms of affinity to other Pods, and spread constraints.
-pub fn select(pod: &mut Value) {
+/// Expands label keys in Pod affinity terms and topology spread constraints.
+pub fn merge_into_selectors(pod: &mut Value) {
     if pod["spec"]["affinity"].is_null() && pod["spec"]["topologySpreadConstraints"].is_null() {
         return;
     }
     let labels = pod["metadata"]["labels"].clone();
     for kind in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = pod.pointer_mut(&format!("/spec/affinity/{kind}")) else { continue };
-        for term in each(affinity, "requiredDuringSchedulingIgnoredDuringExecution") {
-            extend(term, &labels);
+        for term in items_mut(affinity, "requiredDuringSchedulingIgnoredDuringExecution") {
+            extend_selector(term, &labels);
         }
-        for preferred in each(affinity, "preferredDuringSchedulingIgnoredDuringExecution") {
-            preferred.get_mut("podAffinityTerm").into_iter().for_each(|term| extend(term, &labels));
+        for preferred in items_mut(affinity, "preferredDuringSchedulingIgnoredDuringExecution") {
+            preferred.get_mut("podAffinityTerm").into_iter().for_each(|term| extend_selector(term, &labels));
         }
     }
     if let Some(spec) = pod.get_mut("spec") {
-        for constraint in each(spec, "topologySpreadConstraints") {
-            extend(constraint, &labels);
+        for constraint in items_mut(spec, "topologySpreadConstraints") {
+            extend_selector(constraint, &labels);
         }
     }
 }
 
-/// Without a selector nothing is selected, so there is nothing to narrow. A key that the Pod has no label for says nothing.
-fn extend(term: &mut Value, labels: &Value) {
-    let mut wanted = vec![];
+/// Extends a term's selector with the Pod's label values. Terms without a selector and keys that
+/// the Pod lacks are skipped.
+fn extend_selector(term: &mut Value, labels: &Value) {
+    let mut requirements = vec![];
     for (field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in term[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            // A value that validation is going to refuse is not multiplied first.
-            if let Some(value) = labels.get(key).filter(|value| value.as_str().is_none_or(|text| text.len() <= crate::names::LABEL_BYTES)) {
-                wanted.push(json!({"key": key, "operator": operator, "values": [value]}));
+            // Avoid copying oversized values that validation will reject anyway.
+            if let Some(value) = labels.get(key).filter(|value| value.as_str().is_none_or(|text| text.len() <= crate::names::MAX_LABEL_BYTES)) {
+                requirements.push(json!({"key": key, "operator": operator, "values": [value]}));
             }
         }
     }
-    let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut).filter(|_| !wanted.is_empty()) else { return };
+    let Some(selector) = term.get_mut("labelSelector").and_then(Value::as_object_mut).filter(|_| !requirements.is_empty()) else { return };
     let expressions = selector.get_or_insert_with("matchExpressions", Value::default);
     match expressions.as_array_mut() {
-        Some(list) => list.append(&mut wanted),
-        None => *expressions = Value::Array(wanted),
+        Some(list) => list.append(&mut requirements),
+        None => *expressions = Value::Array(requirements),
     }
 }
 
@@ -56,10 +55,10 @@ mod tests {
         let term = |selector: Value| json!({"matchLabelKeys": ["a", "none"], "mismatchLabelKeys": ["b"], "labelSelector": selector});
         let (first, second) =
             (json!({"key": "a", "operator": "In", "values": ["1"]}), json!({"key": "b", "operator": "NotIn", "values": ["2"]}));
-        let own = json!({"key": "c", "operator": "Exists"});
+        let existing = json!({"key": "c", "operator": "Exists"});
         let rows = [
             (json!({}), json!({"matchExpressions": [first, second]})),
-            (json!({"matchExpressions": [own]}), json!({"matchExpressions": [own, first, second]})),
+            (json!({"matchExpressions": [existing]}), json!({"matchExpressions": [existing, first, second]})),
             (Value::Null, Value::Null),
         ];
         for (selector, expected) in rows {
@@ -67,7 +66,7 @@ mod tests {
                 "podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"podAffinityTerm": term(selector.clone())}]}});
             let mut pod = json!({"metadata": {"labels": {"a": "1", "b": "2"}},
                 "spec": {"affinity": affinity, "topologySpreadConstraints": [term(selector)]}});
-            select(&mut pod);
+            merge_into_selectors(&mut pod);
             for path in [
                 "/spec/affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution/0",
                 "/spec/affinity/podAntiAffinity/preferredDuringSchedulingIgnoredDuringExecution/0/podAffinityTerm",

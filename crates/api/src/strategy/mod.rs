@@ -1,8 +1,8 @@
-//! What happens to an object between decoding and validation, per kind (spec/jobs.md 2.3, 2.4; spec/api.md 6.1): status emptied or kept,
-//! generation, generated selectors and labels, fields that only the server sets.
+//! Sets server-owned fields between decoding and validation (spec/jobs.md 2.3, 2.4;
+//! spec/api.md 6.1).
 //!
-//! In: the new object, the stored one, the time. Out: the new object as it would be stored, and texts for `Warning` headers.
-//! Never: a clock or randomness (uid, time and names come in as values), never an error (that is `validation`).
+//! This covers status, generation and generated selectors and labels. The functions are
+//! deterministic and cannot fail. Some return messages for `Warning` headers.
 
 pub(crate) mod batch;
 pub(crate) mod cluster;
@@ -23,17 +23,17 @@ use std::collections::BTreeSet;
 
 /// Seconds a Pod stays bound to a node that is not ready or unreachable (spec/jobs.md 9.7).
 pub const NODE_LOSS_TOLERATION_SECONDS: i64 = 300;
-/// Labels that tie Pods to their Job, old spelling and new (spec/jobs.md 2.4).
+/// Legacy and current labels that hold the name of a Pod's Job (spec/jobs.md 2.4).
 pub const JOB_NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
-/// The same for the Job's UID; the second one is the generated selector.
+/// Legacy and current labels that hold the Job's UID. The generated selector uses the second.
 pub const CONTROLLER_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 /// The finalizer of every Namespace's `spec.finalizers`.
 pub const NAMESPACE_FINALIZER: &str = "kubernetes";
 
-/// Called after `defaults::apply`, metadata.name, namespace and uid already set. Sets creationTimestamp and generation, empties status,
-/// generates Job selector and labels, Pod status.phase Pending + qosClass, Namespace phase and finalizer, Pod admission defaults
-/// (serviceAccountName, tolerations, priority).
-/// Out: warnings for `Warning` headers.
+/// Sets a new object's creation time, generation, initial status and kind-specific fields, and
+/// returns warnings.
+///
+/// Call this after `defaults::apply`, with the name, namespace and UID already set.
 pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<String> {
     let metadata = metadata_map(object);
     for field in ["deletionTimestamp", "deletionGracePeriodSeconds", "selfLink", "generation"] {
@@ -47,7 +47,8 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
     (kind.strategy.warn_on_create)(object)
 }
 
-/// Main-resource update: system metadata and status kept from `old`, generation raised when spec changed.
+/// Prepares an update of the main resource and returns warnings. Keeps the system metadata and
+/// status of `old`, and increments the generation if the spec changed.
 pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> {
     keep_system_metadata(kind, new, old);
     if kind.subresource("status").is_some() {
@@ -62,12 +63,12 @@ pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> 
     (kind.strategy.warn_on_update)(new, changed)
 }
 
-/// `/status` update: everything but status, labels, annotations, finalizers and ownerReferences kept from `old`
-/// (a Pod's ownerReferences are kept too: node agents have no business there).
+/// Prepares a `/status` update, which may change only the status, labels, annotations, finalizers
+/// and owner references. A Pod's owner references are kept so that node agents cannot change them.
 pub fn prepare_status_update(kind: &Kind, new: &mut Value, old: &Value) {
     keep_system_metadata(kind, new, old);
-    let kept = |name: &&Text| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
-    let fields: BTreeSet<Text> = old.as_object().into_iter().chain(new.as_object()).flat_map(Map::keys).filter(kept).cloned().collect();
+    let is_preserved = |name: &&Text| !matches!(name.as_str(), "status" | "metadata" | "apiVersion" | "kind");
+    let fields: BTreeSet<Text> = old.as_object().into_iter().chain(new.as_object()).flat_map(Map::keys).filter(is_preserved).cloned().collect();
     for field in fields {
         keep(new, old, &field);
     }
@@ -80,11 +81,12 @@ pub fn record_schedule_change(kind: &Kind, new: &mut Value, old: &Value, now: Ti
 }
 
 /// Maintains timestamps on a `/status` update, such as a PersistentVolume's phase transition time.
-pub fn date_phase(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
+pub fn record_status_time(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
     (kind.strategy.record_status_time)(new, old, now);
 }
 
-/// `certificatesigningrequests/NAME/approval`: only `status.conditions` changes. One that does not say when it was made was made now.
+/// Prepares an update of a CertificateSigningRequest's `/approval`, which changes only
+/// `status.conditions`. Missing timestamps are filled in.
 pub fn prepare_approval_update(kind: &Kind, new: &mut Value, old: &Value, now: Timestamp) {
     let conditions = new["status"].get("conditions").cloned();
     prepare_status_update(kind, new, old);
@@ -95,29 +97,30 @@ pub fn prepare_approval_update(kind: &Kind, new: &mut Value, old: &Value, now: T
     if let Some(status) = new["status"].as_object_mut() {
         replace(status, "conditions", conditions);
     }
-    date_conditions(new, old, now);
+    fill_condition_times(new, old, now);
 }
 
-/// Times of conditions that their writer left out.
-fn date_conditions(new: &mut Value, old: &Value, now: Timestamp) {
+/// Fills in missing condition timestamps from the matching old condition, or else `now`.
+fn fill_condition_times(new: &mut Value, old: &Value, now: Timestamp) {
     let before = old["status"]["conditions"].as_array().cloned().unwrap_or_default();
     for condition in new.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
-        let same = before.iter().find(|known| known["type"] == condition["type"] && known["status"] == condition["status"]);
+        let previous = before.iter().find(|existing| existing["type"] == condition["type"] && existing["status"] == condition["status"]);
         for field in ["lastUpdateTime", "lastTransitionTime"] {
             if condition[field].is_null() {
                 condition[field] =
-                    same.map(|known| known[field].clone()).filter(|time| !time.is_null()).unwrap_or_else(|| json!(time(now)));
+                    previous.map(|existing| existing[field].clone()).filter(|time| !time.is_null()).unwrap_or_else(|| json!(time(now)));
             }
         }
     }
 }
 
-/// `pods/NAME/ephemeralcontainers`: only `spec.ephemeralContainers` changes. Returns warnings.
+/// Prepares an update of a Pod's `/ephemeralcontainers`, which changes only
+/// `spec.ephemeralContainers`, and returns warnings.
 pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> {
-    let wanted = new["spec"].get("ephemeralContainers").cloned();
+    let requested = new["spec"].get("ephemeralContainers").cloned();
     *new = old.clone();
     if let Some(spec) = new["spec"].as_object_mut() {
-        replace(spec, "ephemeralContainers", wanted);
+        replace(spec, "ephemeralContainers", requested);
     }
     defaults::apply(kind, new);
     if new["spec"] != old["spec"] {
@@ -127,7 +130,8 @@ pub fn prepare_ephemeral_update(kind: &Kind, new: &mut Value, old: &Value) -> Ve
     warnings::security::collect(new, "")
 }
 
-/// `namespaces/NAME/finalize`: everything but the status changes, also `spec.finalizers`. An empty list is none.
+/// Prepares an update of a Namespace's `/finalize`, which may change `spec.finalizers` but not the
+/// status. An empty list is dropped.
 pub fn prepare_finalize(kind: &Kind, new: &mut Value, old: &Value) {
     let finalizers = new["spec"].get("finalizers").filter(|list| list.as_array().is_some_and(|list| !list.is_empty())).cloned();
     keep_system_metadata(kind, new, old);
@@ -170,7 +174,7 @@ fn metadata_map(object: &mut Value) -> &mut Map {
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
-    object["metadata"].as_object_mut().expect("was made an object on the line before")
+    object["metadata"].as_object_mut().expect("initialized as an object above")
 }
 
 fn replace(map: &mut Map, field: &str, value: Option<Value>) {
@@ -187,8 +191,8 @@ fn keep(new: &mut Value, old: &Value, field: &str) {
     }
 }
 
-/// What is the server's stays, whatever a client sends. What the client may leave out is filled in; if it says something else, that is for
-/// validation to refuse.
+/// Restores server-owned metadata and fills in omitted immutable fields. Conflicting values are
+/// left for validation to reject.
 fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
     let metadata = metadata_map(new);
     let before = |field: &str| old["metadata"].get(field).cloned();
@@ -199,8 +203,8 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
         replace(metadata, field, before(field));
     }
     replace(metadata, "generation", before("generation").filter(|_| kind.has_generation));
-    // A deletion is neither taken back nor put off.
-    if meta::deleting(old) {
+    // A deletion cannot be cancelled or postponed.
+    if meta::is_deleting(old) {
         metadata.remove("deletionTimestamp");
     }
     for field in ["name", "namespace", "uid", "deletionTimestamp", "deletionGracePeriodSeconds"] {
@@ -215,7 +219,7 @@ fn keep_system_metadata(kind: &Kind, new: &mut Value, old: &Value) {
 fn set_annotation(object: &mut Value, name: &str, value: Option<Value>) {
     if value.is_some() || !object["metadata"]["annotations"][name].is_null() {
         replace(labels_map(metadata_map(object), "annotations"), name, value);
-        if object["metadata"]["annotations"].as_object().is_some_and(|left| left.is_empty()) {
+        if object["metadata"]["annotations"].as_object().is_some_and(|remaining| remaining.is_empty()) {
             metadata_map(object).remove("annotations");
         }
     }
@@ -226,7 +230,7 @@ fn labels_map<'a>(map: &'a mut Map, field: &str) -> &'a mut Map {
     if !entry.is_object() {
         *entry = json!({});
     }
-    entry.as_object_mut().expect("was made an object on the line before")
+    entry.as_object_mut().expect("initialized as an object above")
 }
 
 #[cfg(test)]

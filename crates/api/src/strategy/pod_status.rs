@@ -1,14 +1,13 @@
-//! What the status of a Pod has although its writer left it out, as patches do (API reference, PodStatus).
+//! Fills in Pod status fields that patches may omit (API reference, PodStatus).
 //!
-//! In: a status as it was written. Out: the same with its address in both spellings, and with what clients in Python cannot read a Pod
-//! without. Never: a change of a status that is whole.
+//! It keeps `podIP` and `podIPs` consistent and adds the fields that Python clients require.
 
 use piecework_json::{Value, json};
 
 use super::fill;
 
-pub(super) fn complete(status: &mut Value) {
-    address(status);
+pub(super) fn fill_missing(status: &mut Value) {
+    sync_pod_ips(status);
     for list in ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"] {
         for container in status.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
             if ["image", "imageID", "ready", "restartCount", "state", "lastState"].iter().any(|field| container[*field].is_null()) {
@@ -23,8 +22,8 @@ pub(super) fn complete(status: &mut Value) {
     }
 }
 
-/// `podIP` is the first of `podIPs`; where they differ, the older field counts.
-fn address(status: &mut Value) {
+/// Keeps `podIP` equal to the first of `podIPs`. On a mismatch the older `podIP` wins.
+fn sync_pod_ips(status: &mut Value) {
     let (single, first) = (&status["podIP"], &status["podIPs"][0]["ip"]);
     if single.is_string() && single != first {
         status["podIPs"] = json!([{"ip": single.clone()}]);
@@ -38,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_filled_in() {
+    fn fills_omitted_fields() {
         let both = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});
         let two_families = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd::1"}]});
         let rows = [
@@ -53,9 +52,9 @@ mod tests {
                     "state": {"terminated": {"exitCode": 0}}, "lastState": {}}]}),
             ),
         ];
-        for (mut status, wanted) in rows {
-            complete(&mut status);
-            assert_eq!(status, wanted);
+        for (mut status, expected) in rows {
+            fill_missing(&mut status);
+            assert_eq!(status, expected);
         }
     }
 }

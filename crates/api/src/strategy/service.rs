@@ -1,7 +1,7 @@
-//! What a Service that is written again has from the stored one.
+//! Carries a Service's allocated addresses and ports across updates.
 //!
-//! In: the new object with its defaults, the stored one. Out: the new one with what was allocated before, and without what only its former
-//! type had. Never: a new allocation (that is admission); silence about a field that was changed on purpose (validation speaks of it).
+//! On a type change, unchanged fields that only the old type supports are dropped. Explicitly
+//! changed ones are left for validation. New allocations happen in admission.
 
 use super::replace;
 use crate::node_port;
@@ -9,38 +9,38 @@ use jiff::Timestamp;
 use piecework_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Fields that go with the type, because a default or the server filled them in; and the types that have them.
-const OF_TYPES: &[(&str, &[&str])] = &[
+/// Type-specific fields that are dropped on a type change, with the types that support them.
+const TYPE_SPECIFIC_FIELDS: &[(&str, &[&str])] = &[
     ("allocateLoadBalancerNodePorts", &["LoadBalancer"]),
     ("loadBalancerClass", &["LoadBalancer"]),
     ("externalTrafficPolicy", &["LoadBalancer", "NodePort"]),
-    ("clusterIP", WITH_ADDRESS),
-    ("clusterIPs", WITH_ADDRESS),
-    ("ipFamilies", WITH_ADDRESS),
-    ("ipFamilyPolicy", WITH_ADDRESS),
+    ("clusterIP", CLUSTER_IP_TYPES),
+    ("clusterIPs", CLUSTER_IP_TYPES),
+    ("ipFamilies", CLUSTER_IP_TYPES),
+    ("ipFamilyPolicy", CLUSTER_IP_TYPES),
     ("externalName", &["ExternalName"]),
 ];
-const WITH_ADDRESS: &[&str] = &["ClusterIP", "LoadBalancer", "NodePort"];
+const CLUSTER_IP_TYPES: &[&str] = &["ClusterIP", "LoadBalancer", "NodePort"];
 
 pub(crate) fn update(new: &mut Value, old: &Value) {
     keep_address(new, old);
-    match (node_port::possible(old), node_port::possible(new)) {
+    match (node_port::is_supported(old), node_port::is_supported(new)) {
         (true, true) => keep_node_ports(new, old),
         (true, false) => drop_node_ports(new, old),
         _ => {}
     }
-    // Where load balancers ask.
-    match (node_port::for_checks(old), node_port::is_checked(new)) {
-        (Some(number), true) if node_port::for_checks(new).is_none() => new["spec"]["healthCheckNodePort"] = json!(number),
+    // Keep or drop the health check node port.
+    match (node_port::health_check_port(old), node_port::needs_health_check(new)) {
+        (Some(number), true) if node_port::health_check_port(new).is_none() => new["spec"]["healthCheckNodePort"] = json!(number),
         (Some(number), false) if new["spec"]["healthCheckNodePort"] == number => {
             new.get_mut("spec").and_then(Value::as_object_mut).into_iter().for_each(|spec| replace(spec, "healthCheckNodePort", None));
         }
         _ => {}
     }
-    for (field, types) in OF_TYPES {
-        let has = |service: &Value| service["spec"]["type"].as_str().is_some_and(|name| types.contains(&name));
-        let goes = has(old) && !has(new) && new["spec"][field] == old["spec"][field];
-        if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| goes) {
+    for (field, types) in TYPE_SPECIFIC_FIELDS {
+        let supports = |service: &Value| service["spec"]["type"].as_str().is_some_and(|name| types.contains(&name));
+        let should_drop = supports(old) && !supports(new) && new["spec"][field] == old["spec"][field];
+        if let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut).filter(|_| should_drop) {
             replace(spec, field, None);
         }
     }
@@ -49,10 +49,11 @@ pub(crate) fn update(new: &mut Value, old: &Value) {
     }
 }
 
-/// What was allocated stays when the new object says nothing of it (`kubectl replace` with the manifest as it was written).
+/// Keeps the allocated address if the update omits it, as in `kubectl replace` with the original
+/// manifest.
 fn keep_address(new: &mut Value, old: &Value) {
     let unset = |value: &Value| value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty);
-    // An older client changes only the older field.
+    // Older clients update only `clusterIP`.
     if !unset(&new["spec"]["clusterIP"])
         && new["spec"]["clusterIP"] != old["spec"]["clusterIP"]
         && new["spec"]["clusterIPs"] == old["spec"]["clusterIPs"]
@@ -73,14 +74,14 @@ fn ports(service: &mut Value) -> impl Iterator<Item = &mut Value> {
     service.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten().filter(|port| port.is_object())
 }
 
-/// The same for node ports, by the ports' names, unless another port asks for the number.
+/// Keeps omitted node ports, matched by port name, unless another port now requests the number.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let mut used = node_port::in_use([&*new]);
     let name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
-    let had: BTreeMap<String, i64> =
+    let old_ports: BTreeMap<String, i64> =
         old["spec"]["ports"].as_array().into_iter().flatten().filter_map(|port| Some((name(port), node_port::number(port)?))).collect();
     for port in ports(new).filter(|port| node_port::number(port).is_none()) {
-        if let Some(number) = had.get(&name(port)).filter(|number| used.insert(**number)) {
+        if let Some(number) = old_ports.get(&name(port)).filter(|number| used.insert(**number)) {
             port["nodePort"] = json!(number);
         }
     }
@@ -105,26 +106,26 @@ pub(crate) fn has_slice_changed(new: &Value, old: &Value) -> bool {
 mod tests {
     use super::*;
 
-    fn service(kind: &str, ports: Value, more: Value) -> Value {
+    fn service(kind: &str, ports: Value, extra: Value) -> Value {
         let mut service = json!({"spec": {"type": kind, "ports": ports}});
-        more.as_object().into_iter().flatten().for_each(|(field, value)| service["spec"][field] = value.clone());
+        extra.as_object().into_iter().flatten().for_each(|(field, value)| service["spec"][field] = value.clone());
         service
     }
 
     #[test]
-    fn what_stays_and_what_goes() {
+    fn keeps_allocations_and_drops_stale_fields() {
         let none = || json!({});
         let one = json!([{"port": 80, "nodePort": 30_080}]);
         let two = json!([{"name": "a", "port": 80, "nodePort": 30_080}, {"name": "b", "port": 81, "nodePort": 30_081}]);
         let policy = json!({"externalTrafficPolicy": "Cluster"});
-        let balanced = json!({"externalTrafficPolicy": "Cluster", "allocateLoadBalancerNodePorts": true, "loadBalancerClass": "a/b"});
+        let load_balancer = json!({"externalTrafficPolicy": "Cluster", "allocateLoadBalancerNodePorts": true, "loadBalancerClass": "a/b"});
         let local = json!({"externalTrafficPolicy": "Local"});
-        let checked = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30_090});
-        let no_longer = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": 30_090});
+        let with_check = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 30_090});
+        let stale_check = json!({"externalTrafficPolicy": "Cluster", "healthCheckNodePort": 30_090});
         let rows = [
-            ("written again", "NodePort", (&one, &policy), "NodePort", (json!([{"port": 80}]), none()), (one.clone(), none())),
+            ("keeps an omitted node port", "NodePort", (&one, &policy), "NodePort", (json!([{"port": 80}]), none()), (one.clone(), none())),
             (
-                "by name, and not twice",
+                "matches by name without duplicates",
                 "NodePort",
                 (&two, &policy),
                 "NodePort",
@@ -135,40 +136,40 @@ mod tests {
                 ),
             ),
             (
-                "only the type",
+                "changes only the type",
                 "LoadBalancer",
-                (&one, &balanced),
+                (&one, &load_balancer),
                 "ClusterIP",
-                (one.clone(), balanced.clone()),
+                (one.clone(), load_balancer.clone()),
                 (json!([{"port": 80}]), none()),
             ),
             (
-                "to a neighbour",
+                "LoadBalancer to NodePort",
                 "LoadBalancer",
-                (&one, &balanced),
+                (&one, &load_balancer),
                 "NodePort",
-                (one.clone(), balanced.clone()),
+                (one.clone(), load_balancer.clone()),
                 (one.clone(), policy.clone()),
             ),
             (
-                "checked as before",
+                "keeps the health check port",
                 "LoadBalancer",
-                (&one, &checked),
+                (&one, &with_check),
                 "LoadBalancer",
                 (one.clone(), local.clone()),
-                (one.clone(), checked.clone()),
+                (one.clone(), with_check.clone()),
             ),
             (
-                "not checked any more",
+                "drops the health check port",
                 "LoadBalancer",
-                (&one, &checked),
+                (&one, &with_check),
                 "LoadBalancer",
-                (one.clone(), no_longer),
+                (one.clone(), stale_check),
                 (one.clone(), policy.clone()),
             ),
-            ("another type", "LoadBalancer", (&one, &checked), "NodePort", (one.clone(), checked.clone()), (one.clone(), local)),
+            ("another type", "LoadBalancer", (&one, &with_check), "NodePort", (one.clone(), with_check.clone()), (one.clone(), local)),
             (
-                "changed on purpose",
+                "keeps explicit changes",
                 "NodePort",
                 (&one, &policy),
                 "ClusterIP",
@@ -176,11 +177,11 @@ mod tests {
                 (json!([{"port": 80, "nodePort": 30_099}]), json!({"externalTrafficPolicy": "Local"})),
             ),
         ];
-        for (what, before, (ports, more), after, (new_ports, new_more), (expected_ports, expected_more)) in rows {
-            let old = service(before, ports.clone(), more.clone());
-            let mut new = service(after, new_ports, new_more);
+        for (case, before, (ports, extra), after, (new_ports, new_extra), (expected_ports, expected_extra)) in rows {
+            let old = service(before, ports.clone(), extra.clone());
+            let mut new = service(after, new_ports, new_extra);
             update(&mut new, &old);
-            assert_eq!(new, service(after, expected_ports, expected_more), "{what}");
+            assert_eq!(new, service(after, expected_ports, expected_extra), "{case}");
         }
     }
 }

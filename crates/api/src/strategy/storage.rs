@@ -12,17 +12,17 @@ pub(crate) fn prepare_volume(object: &mut Value, now: Timestamp) {
     object["status"] = json!({"phase": "Pending", "lastPhaseTransitionTime": time(now)});
 }
 
-/// When a PersistentVolume came into its phase; its writer may say so himself.
+/// Maintains a PersistentVolume's `lastPhaseTransitionTime`, unless the client sets it.
 pub(crate) fn record_phase_transition(new: &mut Value, old: &Value, now: Timestamp) {
     const TIME: &str = "lastPhaseTransitionTime";
     if !new["status"].is_object() {
         return;
     }
-    let (before, said) = (&old["status"][TIME], &new["status"][TIME]);
+    let (before, provided) = (&old["status"][TIME], &new["status"][TIME]);
     let same_phase = new["status"]["phase"] == old["status"]["phase"];
-    if same_phase && said.is_null() && !before.is_null() {
+    if same_phase && provided.is_null() && !before.is_null() {
         new["status"][TIME] = before.clone();
-    } else if !same_phase && (said.is_null() || said == before) {
+    } else if !same_phase && (provided.is_null() || provided == before) {
         new["status"][TIME] = json!(time(now));
     }
 }

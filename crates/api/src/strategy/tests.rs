@@ -1,8 +1,8 @@
-//! Cases of what the server sets before validation. In: nothing. Never: anything but assertions.
+//! Tests for server-owned fields.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::{admission::quota::WRITTEN_OFF, kinds::by_kind};
+use crate::{admission::quota::RELEASED_PODS_ANNOTATION, kinds::by_kind};
 
 fn kind(api_version: &str, name: &str) -> &'static Kind {
     by_kind(api_version, name).unwrap()
@@ -18,7 +18,7 @@ fn now() -> Timestamp {
 }
 
 #[test]
-fn a_created_job_has_labels_selector_generation_and_no_status() {
+fn create_job_sets_labels_selector_and_generation() {
     let mut object = json!({"metadata": {"name": "pi", "uid": "U", "creationTimestamp": null, "deletionTimestamp": "x", "generation": 9},
         "spec": {"template": {"metadata": {"creationTimestamp": null}, "spec": {}}}, "status": {"succeeded": 5}});
     assert_eq!(prepare_create(job(), &mut object, now()), Vec::<String>::new());
@@ -33,7 +33,7 @@ fn a_created_job_has_labels_selector_generation_and_no_status() {
     assert_eq!(object["status"], json!({}));
 }
 
-/// What it lacks is then said of the fields that a Job must have, not of the selector that is made for it.
+/// Validation should report the missing required fields, not errors in the generated selector.
 #[test]
 fn a_job_without_a_spec_gets_an_empty_one() {
     let mut object =
@@ -44,7 +44,7 @@ fn a_job_without_a_spec_gets_an_empty_one() {
 }
 
 #[test]
-fn generation_adds_only_what_is_absent() {
+fn selector_generation_keeps_existing_labels() {
     let mut object = json!({"metadata": {"name": "pi", "uid": "U"}, "spec": {"selector": {"matchLabels": {"a": "b"}},
         "template": {"metadata": {"labels": {"job-name": "mine", "app": "x"}}}}});
     prepare_create(job(), &mut object, now());
@@ -60,7 +60,7 @@ fn generation_adds_only_what_is_absent() {
 }
 
 #[test]
-fn names_that_are_no_label_warn() {
+fn warns_if_name_is_not_dns_label() {
     for (name, warned) in [("pi", false), ("pi.v1", true), (&"a".repeat(64), true)] {
         let mut object = json!({"metadata": {"name": name, "uid": "U"}, "spec": {"template": {}}});
         assert_eq!(!prepare_create(job(), &mut object, now()).is_empty(), warned, "{name}");
@@ -99,7 +99,7 @@ fn other_warnings() {
 }
 
 #[test]
-fn a_created_pod() {
+fn create_pod_sets_status_and_admission_defaults() {
     let mut object = json!({"metadata": {"name": "p"}, "spec": {"containers": [{}]}, "status": {"phase": "Running"}});
     prepare_create(pod(), &mut object, now());
     assert_eq!(object["status"], json!({"phase": "Pending", "qosClass": "BestEffort"}));
@@ -114,7 +114,7 @@ fn a_created_pod() {
 }
 
 #[test]
-fn a_pod_that_comes_back_without_what_it_was_given() {
+fn pod_update_restores_admission_defaults() {
     let mut old = json!({"metadata": {"name": "p"}, "spec": {"containers": [{}], "tolerations": [{"key": "own"}]}});
     prepare_create(pod(), &mut old, now());
     old["spec"]["priority"] = json!(7);
@@ -132,16 +132,16 @@ fn a_pod_that_comes_back_without_what_it_was_given() {
 }
 
 #[test]
-fn own_tolerations_win() {
-    for (own, total) in [
+fn explicit_tolerations_override_defaults() {
+    for (tolerations, total) in [
         (json!([{"operator": "Exists"}]), 1),
         (json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]), 2),
         (json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoSchedule"}]), 3),
         (json!([{"key": "x"}]), 3),
     ] {
-        let mut object = json!({"metadata": {}, "spec": {"tolerations": own}});
+        let mut object = json!({"metadata": {}, "spec": {"tolerations": tolerations}});
         prepare_create(pod(), &mut object, now());
-        assert_eq!(object["spec"]["tolerations"].as_array().map(Vec::len), Some(total), "{own}");
+        assert_eq!(object["spec"]["tolerations"].as_array().map(Vec::len), Some(total), "{tolerations}");
     }
 }
 
@@ -157,12 +157,12 @@ fn namespaces_become_active_with_the_finalizer() {
     assert_eq!((&update["spec"], &update["status"]), (&object["spec"], &object["status"]));
     let mut finalize = json!({"metadata": {"name": "n"}, "spec": {"finalizers": []}});
     prepare_finalize(namespace, &mut finalize, &object);
-    assert_eq!(finalize["spec"], json!({}), "as it is stored");
+    assert_eq!(finalize["spec"], json!({}), "an empty list is dropped");
     assert_eq!(finalize["status"], json!({"phase": "Active"}));
 }
 
 #[test]
-fn updates_keep_what_is_the_servers() {
+fn updates_keep_server_owned_fields() {
     let old = json!({"metadata": {"name": "j", "namespace": "n", "uid": "U", "creationTimestamp": "T", "generation": 3}, "spec": {"parallelism": 1}, "status": {"active": 1}});
     for (spec, generation) in [(json!({"parallelism": 1}), 3), (json!({"parallelism": 2}), 4)] {
         let mut new = json!({"metadata": {"name": "j", "namespace": "n", "generation": 77, "labels": {"a": "b"}, "managedFields": []}, "spec": spec, "status": {}});
@@ -180,28 +180,28 @@ fn updates_keep_what_is_the_servers() {
         prepare_update(template, &mut new, &old_template);
         assert_eq!(new["metadata"]["generation"], generation);
     }
-    // (annotations before, as sent, afterwards)
-    let noted = json!({WRITTEN_OFF: "a,b"});
-    for (before, sent, after) in [
-        (&noted, json!(null), noted.clone()),
-        (&noted, json!({"own": "x", WRITTEN_OFF: "c"}), json!({"own": "x", WRITTEN_OFF: "a,b"})),
-        (&json!(null), json!({"own": "x", WRITTEN_OFF: "c"}), json!({"own": "x"})),
+    // (stored annotations, requested annotations, expected)
+    let released = json!({RELEASED_PODS_ANNOTATION: "a,b"});
+    for (before, requested, after) in [
+        (&released, json!(null), released.clone()),
+        (&released, json!({"own": "x", RELEASED_PODS_ANNOTATION: "c"}), json!({"own": "x", RELEASED_PODS_ANNOTATION: "a,b"})),
+        (&json!(null), json!({"own": "x", RELEASED_PODS_ANNOTATION: "c"}), json!({"own": "x"})),
         (&json!(null), json!(null), json!(null)),
     ] {
-        let mut new = json!({"metadata": {"name": "q", "annotations": sent}});
+        let mut new = json!({"metadata": {"name": "q", "annotations": requested}});
         prepare_update(kind("v1", "ResourceQuota"), &mut new, &json!({"metadata": {"name": "q", "annotations": before}}));
         assert_eq!(new["metadata"]["annotations"], after);
     }
     let mut other = json!({"metadata": {"name": "j", "uid": "V"}, "spec": {"parallelism": 1}});
     prepare_update(job(), &mut other, &old);
-    assert_eq!(other["metadata"]["uid"], "V", "validation refuses it");
+    assert_eq!(other["metadata"]["uid"], "V", "left for validation to reject");
     let mut times = json!({"metadata": {"name": "j", "creationTimestamp": "U", "deletionTimestamp": "U"}});
     prepare_update(job(), &mut times, &old);
     assert_eq!((&times["metadata"]["creationTimestamp"], &times["metadata"]["deletionTimestamp"]), (&json!("T"), &json!("U")));
     let deleting = json!({"metadata": {"name": "j", "deletionTimestamp": "T", "deletionGracePeriodSeconds": 0}});
     let mut cleared = json!({"metadata": {"name": "j"}});
     prepare_update(job(), &mut cleared, &deleting);
-    assert!(meta::deleting(&cleared));
+    assert!(meta::is_deleting(&cleared));
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn status_updates_change_status_and_labels_only() {
 }
 
 #[test]
-fn what_upstream_always_writes_is_there() {
+fn fills_fields_upstream_always_serializes() {
     let mut new = json!({"metadata": {"name": "p"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     prepare_status_update(pod(), &mut new, &json!({"metadata": {"name": "p"}}));
     assert_eq!(new["status"]["conditions"], json!([{"type": "Ready", "status": "True", "lastProbeTime": null}]));

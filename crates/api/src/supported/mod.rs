@@ -1,58 +1,57 @@
-//! Which fields this version honours. Every field is honoured or refused: a field (or value) in the table of refusals gives a Forbidden
-//! error that names it. `JOB`, `POD` and the two lists of honoured fields are data, for `docs/compat.md` and its test to read.
+//! Rejects valid Kubernetes fields that piecework does not implement.
 //!
-//! In: a Job, CronJob or Pod. Out: Forbidden errors, one per refused field. Never: a rule of the API itself (that is `validation`), never a
-//! silent drop. Single rows go away as features arrive. Accepted without effect, because nothing could differ: `ports` without a host port
-//! (information only, as in the API).
+//! Every Job and Pod field is either supported or produces a `Forbidden` error that names it. The
+//! tables are public so that `docs/compat.md` can be checked against them. Purely informational
+//! fields, such as `ports` without a host port, are accepted.
 
 mod rows;
 mod tree;
 
-pub use rows::{CLAIM, HONOURED_JOB, HONOURED_POD, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
+pub use rows::{CLAIM, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, JOB, POD, SAFE_SYSCTLS, SERVICE, VOLUME};
 
-use crate::{kind::Kind, pod::APP_ARMOR_OF_CONTAINER, status::FieldError};
+use crate::{kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
 use piecework_json::Value;
 use std::sync::LazyLock;
 use tree::Tree;
 
-/// One refusal.
+/// A rule that rejects an unsupported field or value.
 #[derive(Debug, Clone, Copy)]
-pub struct Refusal {
-    /// Below the Job's or Pod's `spec`; `[]` goes through a list, as in `containers[].tty`. `containers[]` stands for the
-    /// other lists of containers too.
+pub struct Restriction {
+    /// Field path relative to `spec`. `[]` matches each list item, and `containers[]` also covers
+    /// init and ephemeral containers.
     pub pattern: &'static str,
-    /// Which values are refused.
+    /// The values that are rejected.
     pub when: When,
     /// Completes the sentence "piecework ...".
-    pub say: &'static str,
+    pub message: &'static str,
 }
 
-/// The condition of a refusal.
+/// The condition under which a field is rejected.
 #[derive(Debug, Clone, Copy)]
 pub enum When {
     /// Anything but null.
     Present,
-    /// Anything but null, "", [], {} and false; a number always counts.
+    /// Anything but null, `""`, `[]`, `{}` and `false`. Zero counts as set.
     Set,
     /// Only `false`.
     False,
-    /// A text outside the list; "" is always fine.
-    Other(&'static [&'static str]),
-    /// A kernel parameter outside the list; sysctl(8) takes `/` for `.` too.
-    OtherSysctl(&'static [&'static str]),
-    /// A map with a resource outside the list: each such resource is named. Resources of others, such as `example.com/gpu`, are always
-    /// fine: a Node's status says how many it has, and the scheduler counts them.
-    ResourcesOther(&'static [&'static str]),
+    /// A non-empty string that is not in the list.
+    NotIn(&'static [&'static str]),
+    /// A sysctl name that is not in the list. As in sysctl(8), `/` is equivalent to `.`.
+    SysctlNotIn(&'static [&'static str]),
+    /// Each resource that is not in the list. Extended resources such as `example.com/gpu` are
+    /// always allowed, because the scheduler counts them against node capacity.
+    ResourceNotIn(&'static [&'static str]),
 }
 
-static OF_JOBS: LazyLock<Tree> = LazyLock::new(|| Tree::of(JOB));
-static OF_PODS: LazyLock<Tree> = LazyLock::new(|| Tree::of(POD));
-static OF_CLAIMS: LazyLock<Tree> = LazyLock::new(|| Tree::of(CLAIM));
-static OF_VOLUMES: LazyLock<Tree> = LazyLock::new(|| Tree::of(VOLUME));
-static OF_SERVICES: LazyLock<Tree> = LazyLock::new(|| Tree::of(SERVICE));
+static JOB_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(JOB));
+static POD_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(POD));
+static CLAIM_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(CLAIM));
+static VOLUME_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(VOLUME));
+static SERVICE_RULES: LazyLock<Tree> = LazyLock::new(|| Tree::new(SERVICE));
 
-/// What this version does not run of a Job, the Jobs of a CronJob, or a Pod; empty for other kinds.
-pub fn refusals(kind: &Kind, object: &Value) -> Vec<FieldError> {
+/// Returns an error for each unsupported field of the object.
+pub fn check_object(kind: &Kind, object: &Value) -> Vec<FieldError> {
     (kind.strategy.check_supported)(object)
 }
 
@@ -65,66 +64,67 @@ pub(crate) fn check_cron_job(object: &Value) -> Vec<FieldError> {
 }
 
 pub(crate) fn check_pod(object: &Value) -> Vec<FieldError> {
-    refusals_of_pod(&object["spec"]).into_iter().chain(profiles_by_annotation(object, "metadata")).collect()
+    check_pod_spec(&object["spec"]).into_iter().chain(check_app_armor_annotations(object, "metadata")).collect()
 }
 
 pub(crate) fn check_claim(object: &Value) -> Vec<FieldError> {
-    OF_CLAIMS.refusals(&object["spec"], "spec")
+    CLAIM_RULES.check(&object["spec"], "spec")
 }
 
 pub(crate) fn check_volume(object: &Value) -> Vec<FieldError> {
-    OF_VOLUMES.refusals(&object["spec"], "spec")
+    VOLUME_RULES.check(&object["spec"], "spec")
 }
 
 pub(crate) fn check_service(object: &Value) -> Vec<FieldError> {
-    OF_SERVICES.refusals(&object["spec"], "spec")
+    SERVICE_RULES.check(&object["spec"], "spec")
 }
 
 fn check_job_spec(spec: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = OF_JOBS.refusals(spec, path);
+    let mut errors = JOB_RULES.check(spec, path);
     errors.extend(check_pod_template(&spec["template"], &format!("{path}.template")));
     errors
 }
 
 fn check_pod_template(template: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = OF_PODS.refusals(&template["spec"], &format!("{path}.spec"));
-    errors.extend(profiles_by_annotation(template, &format!("{path}.metadata")));
+    let mut errors = POD_RULES.check(&template["spec"], &format!("{path}.spec"));
+    errors.extend(check_app_armor_annotations(template, &format!("{path}.metadata")));
     errors
 }
 
-/// The same of a Pod's `spec` alone.
-pub fn refusals_of_pod(spec: &Value) -> Vec<FieldError> {
-    OF_PODS.refusals(spec, "spec")
+/// Returns an error for each unsupported field of a Pod's `spec`.
+pub fn check_pod_spec(spec: &Value) -> Vec<FieldError> {
+    POD_RULES.check(spec, "spec")
 }
 
-/// Before there was a field, an annotation named a container's AppArmor profile. Whoever has written one of their own counts on it.
-fn profiles_by_annotation(pod: &Value, path: &str) -> Vec<FieldError> {
+/// Rejects custom AppArmor profiles set through the legacy annotation, since their users rely on
+/// them being enforced.
+fn check_app_armor_annotations(pod: &Value, path: &str) -> Vec<FieldError> {
     let annotations = crate::meta::annotations(pod).into_iter().flatten();
-    let is_own = |profile: &Value| profile.as_str().is_some_and(|profile| profile.starts_with("localhost/"));
-    let own = annotations.filter(|(key, profile)| key.starts_with(APP_ARMOR_OF_CONTAINER) && is_own(profile));
-    own.map(|(key, _)| FieldError::forbidden(format!("{path}.annotations[{key}]"), format!("piecework {}", rows::NO_APP_ARMOR))).collect()
+    let is_custom = |profile: &Value| profile.as_str().is_some_and(|profile| profile.starts_with("localhost/"));
+    let custom = annotations.filter(|(key, profile)| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) && is_custom(profile));
+    custom.map(|(key, _)| FieldError::forbidden(format!("{path}.annotations[{key}]"), format!("piecework {}", rows::NO_APP_ARMOR))).collect()
 }
 
-impl Refusal {
-    fn check(&self, value: &Value, path: &str, mut refuse: impl FnMut(FieldError)) {
-        let mut refuse = |path: &str| refuse(FieldError::forbidden(path, format!("piecework {}", self.say)));
+impl Restriction {
+    fn check(&self, value: &Value, path: &str, mut reject: impl FnMut(FieldError)) {
+        let mut reject = |path: &str| reject(FieldError::forbidden(path, format!("piecework {}", self.message)));
         let text = value.as_str().unwrap_or("");
-        let refused = match self.when {
+        let rejected = match self.when {
             When::Present => !value.is_null(),
             When::Set => is_set(value),
             When::False => *value == false,
-            When::Other(allowed) => !text.is_empty() && !allowed.contains(&text),
-            When::OtherSysctl(allowed) => !text.is_empty() && !allowed.contains(&&*text.replace('/', ".")),
-            When::ResourcesOther(allowed) => {
-                let fine = |name: &str| allowed.contains(&name) || (name.contains('/') && !name.contains("kubernetes.io/"));
-                for (key, _) in value.as_object().into_iter().flatten().filter(|(key, _)| !fine(key)) {
-                    refuse(&format!("{path}[{key}]"));
+            When::NotIn(allowed) => !text.is_empty() && !allowed.contains(&text),
+            When::SysctlNotIn(allowed) => !text.is_empty() && !allowed.contains(&&*text.replace('/', ".")),
+            When::ResourceNotIn(allowed) => {
+                let is_allowed = |name: &str| allowed.contains(&name) || (name.contains('/') && !name.contains("kubernetes.io/"));
+                for (key, _) in value.as_object().into_iter().flatten().filter(|(key, _)| !is_allowed(key)) {
+                    reject(&format!("{path}[{key}]"));
                 }
                 false
             }
         };
-        if refused {
-            refuse(path);
+        if rejected {
+            reject(path);
         }
     }
 }

@@ -1,42 +1,42 @@
-//! The rows: what is refused and what is honoured.
-//!
-//! In: nothing. Out: data. Never: code. A test walks the schema and fails on a field that is in neither list.
+//! Tables of supported and unsupported fields. A test fails if a schema field is in neither.
 
 use super::{
-    Refusal,
+    Restriction,
     When::{self, *},
 };
 
-const fn row(pattern: &'static str, when: When, say: &'static str) -> Refusal {
-    Refusal { pattern, when, say }
+const fn row(pattern: &'static str, when: When, message: &'static str) -> Restriction {
+    Restriction { pattern, when, message }
 }
 
-/// Refused fields of a Job's `spec`, beside its template.
-pub const JOB: &[Refusal] = &[row("scheduling", Present, "does not schedule groups of Pods")];
+/// Unsupported fields of a Job's `spec`, excluding its template.
+pub const JOB: &[Restriction] = &[row("scheduling", Present, "does not schedule groups of Pods")];
 
-/// Refused fields of a Service's `spec`, beside those that the API itself refuses for its type. `loadBalancerIP` and `loadBalancerClass`
-/// are wishes to a load balancer: nobody provides one, and `kubectl get` says so (`<pending>`).
-/// `loadBalancerSourceRanges` is also for a load balancer, and `trafficDistribution` is a hint.
-pub const SERVICE: &[Refusal] = &[
-    row("externalIPs", Set, "serves Services under addresses of the cluster and its nodes only"),
-    row("ipFamilyPolicy", Other(&["SingleStack", "PreferDualStack"]), "serves one address family"),
+/// Unsupported fields of a Service's `spec`.
+///
+/// `loadBalancerIP`, `loadBalancerClass` and `loadBalancerSourceRanges` are accepted because they
+/// only configure an external load balancer, whose absence shows as `<pending>`.
+/// `trafficDistribution` is only a hint.
+pub const SERVICE: &[Restriction] = &[
+    row("externalIPs", Set, "exposes Services only on cluster and node addresses"),
+    row("ipFamilyPolicy", NotIn(&["SingleStack", "PreferDualStack"]), "does not support dual-stack Services"),
 ];
 
-/// Refused fields of a PersistentVolumeClaim's `spec`.
-pub const CLAIM: &[Refusal] = &[
-    row("dataSource", Present, "does not fill volumes from others"),
-    row("dataSourceRef", Present, "does not fill volumes from others"),
+/// Unsupported fields of a PersistentVolumeClaim's `spec`.
+pub const CLAIM: &[Restriction] = &[
+    row("dataSource", Present, "does not support volume data sources"),
+    row("dataSourceRef", Present, "does not support volume data sources"),
     row("volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
-    row("volumeMode", Other(&["Filesystem"]), "does not attach block devices"),
+    row("volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
 ];
 
-/// Refused fields of a PersistentVolume's `spec`.
-pub const VOLUME: &[Refusal] = &[
-    row("mountOptions", Set, "does not take mount options"),
-    row("persistentVolumeReclaimPolicy", Other(&["Delete", "Retain"]), "deletes volumes or keeps them"),
+/// Unsupported fields of a PersistentVolume's `spec`.
+pub const VOLUME: &[Restriction] = &[
+    row("mountOptions", Set, "does not support mount options"),
+    row("persistentVolumeReclaimPolicy", NotIn(&["Delete", "Retain"]), "supports only the Delete and Retain reclaim policies"),
     row("volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
-    row("volumeMode", Other(&["Filesystem"]), "does not attach block devices"),
-    row("local.fsType", Set, "mounts directories of the machine, not block devices"),
+    row("volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
+    row("local.fsType", Set, "mounts host directories, not block devices"),
     row("awsElasticBlockStore", Present, NO_PERSISTENT),
     row("azureDisk", Present, NO_PERSISTENT),
     row("azureFile", Present, NO_PERSISTENT),
@@ -59,21 +59,21 @@ pub const VOLUME: &[Refusal] = &[
     row("vsphereVolume", Present, NO_PERSISTENT),
 ];
 
-/// Refused fields of a Pod's `spec` and of a Job's `spec.template.spec`.
-pub const POD: &[Refusal] = &[
+/// Unsupported fields of a Pod's or Pod template's `spec`.
+pub const POD: &[Restriction] = &[
     // Containers.
     row("containers[].lifecycle.postStart.tcpSocket", Present, HOOK_TCP),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
-    row("containers[].restartPolicyRules[].action", Other(&["Restart", "RestartAllContainers"]), "knows no other action"),
-    row("containers[].resources.limits", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
-    row("containers[].resources.requests", ResourcesOther(&["cpu", "memory", "ephemeral-storage"]), "does not know this resource"),
+    row("containers[].restartPolicyRules[].action", NotIn(&["Restart", "RestartAllContainers"]), "does not support this action"),
+    row("containers[].resources.limits", ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]), "does not limit this resource yet"),
+    row("containers[].resources.requests", ResourceNotIn(&["cpu", "memory", "ephemeral-storage"]), "does not support this resource"),
     row("containers[].resources.claims", Set, "does not allocate devices"),
-    row("containers[].volumeMounts[].bindMountOptions", Present, "does not take mount options"),
+    row("containers[].volumeMounts[].bindMountOptions", Present, "does not support mount options"),
     row("containers[].securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
-    row("containers[].securityContext.appArmorProfile.type", Other(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
+    row("containers[].securityContext.appArmorProfile.type", NotIn(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
     row("containers[].securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
-    // Volumes: parts of the sources that are mounted, and all other sources.
-    row("volumes[].emptyDir.medium", Other(&["Memory"]), "keeps emptyDir volumes on disk or in memory"),
+    // Volumes: options of supported sources, then unsupported sources.
+    row("volumes[].emptyDir.medium", NotIn(&["Memory"]), "keeps emptyDir volumes on disk or in memory"),
     row("volumes[].configMap.defaultUser", Set, "does not change the owner of volumes yet"),
     row("volumes[].configMap.items[].user", Set, "does not change the owner of volumes yet"),
     row("volumes[].secret.defaultUser", Set, "does not change the owner of volumes yet"),
@@ -87,10 +87,10 @@ pub const POD: &[Refusal] = &[
     row("volumes[].projected.sources[].serviceAccountToken.user", Set, "does not change the owner of volumes yet"),
     row("volumes[].projected.sources[].clusterTrustBundle", Present, "has no ClusterTrustBundles"),
     row("volumes[].projected.sources[].podCertificate", Present, "does not issue certificates to Pods"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSource", Present, "does not fill volumes from others"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSourceRef", Present, "does not fill volumes from others"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSource", Present, "does not support volume data sources"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.dataSourceRef", Present, "does not support volume data sources"),
     row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeAttributesClassName", Set, "has no VolumeAttributesClasses"),
-    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeMode", Other(&["Filesystem"]), "does not attach block devices"),
+    row("volumes[].ephemeral.volumeClaimTemplate.spec.volumeMode", NotIn(&["Filesystem"]), "does not attach block devices"),
     row("volumes[].image", Present, NO_VOLUME),
     row("volumes[].csi", Present, NO_VOLUME),
     row("volumes[].nfs", Present, NO_VOLUME),
@@ -113,25 +113,25 @@ pub const POD: &[Refusal] = &[
     row("volumes[].scaleIO", Present, NO_VOLUME),
     row("volumes[].storageos", Present, NO_VOLUME),
     row("volumes[].vsphereVolume", Present, NO_VOLUME),
-    // The Pod's own surroundings.
-    row("hostUsers", False, "does not make user namespaces yet"),
-    row("os.name", Other(&["linux"]), "runs Linux containers only"),
+    // Pod-level settings.
+    row("hostUsers", False, "does not support per-Pod user namespaces yet"),
+    row("os.name", NotIn(&["linux"]), "runs Linux containers only"),
     row("runtimeClassName", Set, "has one container runtime"),
     row("overhead", Set, "has one container runtime, without overhead"),
-    row("resources.limits", ResourcesOther(&["cpu", "memory"]), "does not limit this resource yet"),
-    row("resources.requests", ResourcesOther(&["cpu", "memory"]), "does not know this resource"),
+    row("resources.limits", ResourceNotIn(&["cpu", "memory"]), "does not limit this resource yet"),
+    row("resources.requests", ResourceNotIn(&["cpu", "memory"]), "does not support this resource"),
     row("resources.claims", Set, "does not allocate devices"),
-    row("evictionResponders", Set, "does not ask before eviction"),
+    row("evictionResponders", Set, "does not support eviction responders"),
     row("securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
-    row("securityContext.appArmorProfile.type", Other(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
+    row("securityContext.appArmorProfile.type", NotIn(&["RuntimeDefault", "Unconfined"]), NO_APP_ARMOR),
     row("securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
-    row("securityContext.sysctls[].name", OtherSysctl(SAFE_SYSCTLS), "sets only kernel parameters that are safe for the whole node"),
+    row("securityContext.sysctls[].name", SysctlNotIn(SAFE_SYSCTLS), "supports only safe sysctls"),
     // Scheduling.
     row("schedulingGroup", Set, "does not schedule groups of Pods"),
     row("resourceClaims", Set, "does not allocate devices"),
 ];
 
-/// Kernel parameters that stay inside a Pod's namespaces: those that a kubelet allows by itself, and that the Pod Security Standards name.
+/// Namespaced sysctls that the kubelet and the Pod Security Standards allow by default.
 pub const SAFE_SYSCTLS: &[&str] = &[
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -147,13 +147,13 @@ pub const SAFE_SYSCTLS: &[&str] = &[
     "net.ipv4.tcp_wmem",
 ];
 pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
-const HOOK_TCP: &str = "does not open connections as a lifecycle hook; no cluster does";
+const HOOK_TCP: &str = "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
 const NO_VOLUME: &str =
     "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, ephemeral and persistentVolumeClaim volumes only";
-const NO_PERSISTENT: &str = "has volumes of the types hostPath and local only";
+const NO_PERSISTENT: &str = "supports only hostPath and local PersistentVolumes";
 
-/// Honoured fields of a Job's `spec`; `**` takes everything below.
-pub const HONOURED_JOB: &[&str] = &[
+/// Supported fields of a Job's `spec`. `**` matches all nested fields.
+pub const SUPPORTED_JOB_FIELDS: &[&str] = &[
     "parallelism",
     "completions",
     "activeDeadlineSeconds",
@@ -170,12 +170,12 @@ pub const HONOURED_JOB: &[&str] = &[
     "successPolicy.**",
     "suspend",
     "template.metadata.**",
-    // Walked by itself, as a Pod's spec.
+    // Checked separately as a Pod spec.
     "template.spec.**",
 ];
 
-/// Honoured fields of a Pod's `spec`.
-pub const HONOURED_POD: &[&str] = &[
+/// Supported fields of a Pod's `spec`.
+pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     "activeDeadlineSeconds",
     "affinity.nodeAffinity.**",
     "affinity.podAffinity.**",
@@ -184,7 +184,7 @@ pub const HONOURED_POD: &[&str] = &[
     "dnsConfig.**",
     "dnsPolicy",
     "enableServiceLinks",
-    // As far as other containers; the API itself refuses what they cannot have.
+    // Supported like other containers. Validation rejects the fields they may not have.
     "ephemeralContainers.**",
     "hostAliases.**",
     "hostNetwork",
@@ -279,7 +279,7 @@ pub const HONOURED_POD: &[&str] = &[
     "containers[].readinessProbe.tcpSocket.**",
     "containers[].readinessProbe.terminationGracePeriodSeconds",
     "containers[].readinessProbe.timeoutSeconds",
-    // What a resize would do; there is none.
+    // No effect, because in-place resize is not implemented.
     "containers[].resizePolicy.**",
     "containers[].restartPolicy",
     "containers[].restartPolicyRules[].exitCodes.**",

@@ -1,4 +1,4 @@
-//! Cases of refusals, and the walk through the schema. In: nothing. Never: anything but assertions.
+//! Tests for unsupported fields and for schema coverage of the tables.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -9,18 +9,18 @@ use crate::{
 };
 use piecework_json::json;
 
-fn refused(api_version: &str, kind: &str, object: Value) -> Vec<String> {
-    refusals(by_kind(api_version, kind).unwrap(), &object).iter().map(ToString::to_string).collect()
+fn messages(api_version: &str, kind: &str, object: Value) -> Vec<String> {
+    check_object(by_kind(api_version, kind).unwrap(), &object).iter().map(ToString::to_string).collect()
 }
 
 fn pod(spec: Value) -> Vec<String> {
-    refused("v1", "Pod", json!({ "spec": spec }))
+    messages("v1", "Pod", json!({ "spec": spec }))
 }
 
 #[test]
-fn the_error_names_the_field() {
+fn error_names_unsupported_field() {
     assert_eq!(
-        refused(
+        messages(
             "batch/v1",
             "Job",
             json!({"spec": {"template": {"spec": {"initContainers": [{"volumeDevices": [{}]}], "containers": [{}, {"volumeDevices": [{}]}]}}}})
@@ -31,19 +31,19 @@ fn the_error_names_the_field() {
         ]
     );
     assert_eq!(
-        refused(
+        messages(
             "batch/v1",
             "CronJob",
             json!({"spec": {"suspend": true, "jobTemplate": {"spec": {"scheduling": {}, "template": {"spec": {"hostUsers": false}}}}}})
         ),
         [
             "spec.jobTemplate.spec.scheduling: Forbidden: piecework does not schedule groups of Pods",
-            "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not make user namespaces yet",
+            "spec.jobTemplate.spec.template.spec.hostUsers: Forbidden: piecework does not support per-Pod user namespaces yet",
         ]
     );
     let profile = |name: &str| json!({"metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": name}}});
-    assert_eq!(["localhost/mine", "unconfined"].map(|name| refused("v1", "Pod", profile(name)).len()), [1, 0]);
-    assert_eq!(refused("v1", "ConfigMap", json!({"spec": {"ephemeralContainers": [{}]}})), Vec::<String>::new());
+    assert_eq!(["localhost/mine", "unconfined"].map(|name| messages("v1", "Pod", profile(name)).len()), [1, 0]);
+    assert_eq!(messages("v1", "ConfigMap", json!({"spec": {"ephemeralContainers": [{}]}})), Vec::<String>::new());
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn defaults_and_empty_values_pass() {
 }
 
 #[test]
-fn values_that_are_refused() {
+fn rejects_unsupported_values() {
     for (spec, path) in [
         (json!({"hostUsers": false}), "spec.hostUsers"),
         (json!({"volumes": [{}, {"nfs": {}}]}), "spec.volumes[1].nfs"),
@@ -79,8 +79,8 @@ fn values_that_are_refused() {
             "spec.containers[0].resources.limits[hugepages-2Mi]",
         ),
     ] {
-        let found = pod(spec);
-        assert!(found.len() == 1 && found[0].starts_with(&format!("{path}: Forbidden: piecework ")), "{path}: {found:?}");
+        let errors = pod(spec);
+        assert!(errors.len() == 1 && errors[0].starts_with(&format!("{path}: Forbidden: piecework ")), "{path}: {errors:?}");
     }
 }
 
@@ -95,29 +95,29 @@ fn metadata_of_a_stored_object_can_always_change() {
     assert!(!validation::create(kind, &new).is_empty());
 }
 
-/// Every field of the schema is honoured or refused; every row names a field of the schema.
+/// Every schema field is supported or rejected, and every row names a schema field.
 #[test]
 fn every_field_is_in_one_of_the_lists() {
-    for (definition, honoured, refusals) in
-        [("io.k8s.api.core.v1.PodSpec", HONOURED_POD, POD), ("io.k8s.api.batch.v1.JobSpec", HONOURED_JOB, JOB)]
+    for (definition, supported, restrictions) in
+        [("io.k8s.api.core.v1.PodSpec", SUPPORTED_POD_FIELDS, POD), ("io.k8s.api.batch.v1.JobSpec", SUPPORTED_JOB_FIELDS, JOB)]
     {
-        let mut walk = Walk { honoured, refusals, used: Default::default(), missing: vec![] };
+        let mut walk = SchemaWalker { supported, restrictions, used: Default::default(), missing: vec![] };
         walk.fields(schema::definition(definition).unwrap(), "");
-        assert!(walk.missing.is_empty(), "{definition}: neither honoured nor refused: {:#?}", walk.missing);
-        let rows = honoured.iter().copied().chain(refusals.iter().map(|r| r.pattern));
+        assert!(walk.missing.is_empty(), "{definition}: neither supported nor rejected: {:#?}", walk.missing);
+        let rows = supported.iter().copied().chain(restrictions.iter().map(|r| r.pattern));
         let unknown: Vec<&str> = rows.filter(|row| !walk.used.contains(*row)).collect();
         assert!(unknown.is_empty(), "{definition}: rows that name no field: {unknown:#?}");
     }
 }
 
-struct Walk {
-    honoured: &'static [&'static str],
-    refusals: &'static [Refusal],
+struct SchemaWalker {
+    supported: &'static [&'static str],
+    restrictions: &'static [Restriction],
     used: std::collections::BTreeSet<&'static str>,
     missing: Vec<String>,
 }
 
-impl Walk {
+impl SchemaWalker {
     fn fields(&mut self, definition: &Definition, prefix: &str) {
         for field in &definition.fields {
             self.field(&format!("{prefix}{}", field.name), &field.field_type);
@@ -125,14 +125,14 @@ impl Walk {
     }
 
     fn field(&mut self, path: &str, field_type: &Type) {
-        // A row for containers is one for init containers too.
+        // Container rows also apply to init containers.
         let path = &path.replacen("initContainers[]", "containers[]", 1);
-        let whole = format!("{path}.**");
-        if let Some(row) = self.honoured.iter().copied().find(|row| *row == path || *row == whole) {
+        let wildcard = format!("{path}.**");
+        if let Some(row) = self.supported.iter().copied().find(|row| *row == path || *row == wildcard) {
             self.used.insert(row);
             return;
         }
-        if let Some(row) = self.refusals.iter().find(|row| row.pattern == path) {
+        if let Some(row) = self.restrictions.iter().find(|row| row.pattern == path) {
             self.used.insert(row.pattern);
             return;
         }

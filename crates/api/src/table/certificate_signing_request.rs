@@ -1,8 +1,6 @@
-//! CertificateSigningRequests, as `kubectl get csr` prints them.
-//!
-//! In: a request and the time. Out: its cells. Never: a look into the certificate.
+//! Table output for CertificateSigningRequests.
 
-use super::{AGE, Column, NAME, NONE, created, text};
+use super::{AGE, Column, NAME, NONE, age_cell, text};
 use crate::{duration, meta};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -18,31 +16,31 @@ pub(super) const COLUMNS: &[Column] = &[
 
 pub(super) fn cells(request: &Value, now: Timestamp) -> Vec<Value> {
     let spec = &request["spec"];
-    let wanted = spec["expirationSeconds"].as_i64().map_or_else(|| NONE.to_owned(), duration::human);
+    let requested = spec["expirationSeconds"].as_i64().map_or_else(|| NONE.to_owned(), duration::format_human);
     vec![
         json!(meta::name(request)),
-        created(request, now),
+        age_cell(request, now),
         json!(text(&spec["signerName"], NONE)),
         json!(text(&spec["username"], "")),
-        json!(wanted),
+        json!(requested),
         json!(condition(request)),
     ]
 }
 
-/// `Approved,Issued`, `Denied`, `Approved,Failed`, `Pending`.
+/// Summarizes the conditions, such as `Approved,Issued`, `Denied` or `Pending`.
 fn condition(request: &Value) -> String {
     let conditions = request["status"]["conditions"].as_array();
     let has = |kind: &str| conditions.into_iter().flatten().any(|condition| condition["type"] == kind);
-    let mut words = vec![match (has("Denied"), has("Approved")) {
+    let mut states = vec![match (has("Denied"), has("Approved")) {
         (true, _) => "Denied",
         (_, true) => "Approved",
         _ => "Pending",
     }];
     if has("Failed") {
-        words.push("Failed");
+        states.push("Failed");
     }
     if !text(&request["status"]["certificate"], "").is_empty() {
-        words.push("Issued");
+        states.push("Issued");
     }
-    words.join(",")
+    states.join(",")
 }

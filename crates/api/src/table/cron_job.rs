@@ -1,8 +1,6 @@
-//! CronJobs: when they run, how many Jobs run, and when the last one was due (spec/jobs.md 10.2).
-//!
-//! In: a CronJob and the time. Out: its cells. Never: a planned time (only the CronJob's own status counts).
+//! Table output for CronJobs (spec/jobs.md 10.2).
 
-use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, containers, created, job::SELECTOR, text};
+use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, age, containers, age_cell, job::SELECTOR, text};
 use crate::{meta, selector::LabelSelector};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -30,11 +28,11 @@ pub(super) fn cells(cron_job: &Value, now: Timestamp) -> Vec<Value> {
         json!(meta::name(cron_job)),
         json!(text(&spec["schedule"], NONE)),
         json!(text(&spec["timeZone"], NONE)),
-        // Upstream prints the word although the column is called boolean (spec/api.md 5).
+        // Upstream prints a string although the column type is boolean (spec/api.md 5).
         json!(if spec["suspend"] == true { "True" } else { "False" }),
         json!(status["active"].as_array().map_or(0, Vec::len)),
         json!(if last.is_null() { NONE.to_owned() } else { age(last, now) }),
-        created(cron_job, now),
+        age_cell(cron_job, now),
         json!(names),
         json!(images),
         json!(selector.map_or_else(|| NONE.to_owned(), |s| s.to_string())),

@@ -1,8 +1,6 @@
-//! Events (spec/api.md 5).
-//!
-//! In: an Event and the time. Out: its cells. Never: a sorting of events (clients do that).
+//! Table output for Events (spec/api.md 5).
 
-use super::{Column, NAME, age, instant, text};
+use super::{Column, NAME, age, parse_time, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -21,20 +19,20 @@ pub(super) const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
-    let about = &event["involvedObject"];
-    let known = |field: &Value| instant(field).is_some();
-    let first = if known(&event["firstTimestamp"]) { &event["firstTimestamp"] } else { &event["eventTime"] };
+    let involved = &event["involvedObject"];
+    let is_set = |field: &Value| parse_time(field).is_some();
+    let first = if is_set(&event["firstTimestamp"]) { &event["firstTimestamp"] } else { &event["eventTime"] };
     let series = &event["series"];
-    // How often is told by `kubectl events` and `describe`, not here.
+    // Unlike `kubectl events` and `describe`, the Last Seen cell does not include the repeat count.
     let (last, count) = match series.is_object() {
         true => (&series["lastObservedTime"], series["count"].as_i64().unwrap_or(0)),
         false => (
-            Some(&event["lastTimestamp"]).filter(|time| known(time)).unwrap_or(first),
+            Some(&event["lastTimestamp"]).filter(|time| is_set(time)).unwrap_or(first),
             event["count"].as_i64().filter(|count| *count != 0).unwrap_or(1),
         ),
     };
-    let kind = text(&about["kind"], "").to_lowercase();
-    let object = match text(&about["name"], "") {
+    let kind = text(&involved["kind"], "").to_lowercase();
+    let object = match text(&involved["name"], "") {
         "" => kind,
         name => format!("{kind}/{name}"),
     };
@@ -43,7 +41,7 @@ pub(super) fn cells(event: &Value, now: Timestamp) -> Vec<Value> {
         event["type"].clone(),
         event["reason"].clone(),
         json!(object),
-        json!(text(&about["fieldPath"], "")),
+        json!(text(&involved["fieldPath"], "")),
         json!(source(event)),
         json!(text(&event["message"], "").trim()),
         json!(age(first, now)),

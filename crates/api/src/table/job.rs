@@ -1,8 +1,6 @@
-//! Jobs: status, completions, duration (spec/jobs.md 10.1).
-//!
-//! In: a Job and the time. Out: its cells. Never: a guess about Pods (only the Job's own status counts).
+//! Table output for Jobs (spec/jobs.md 10.1).
 
-use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, containers, created, instant, seconds};
+use super::{AGE, CONTAINERS, Column, IMAGES, NAME, NONE, containers, age_cell, parse_time, seconds};
 use crate::{duration, meta, selector::LabelSelector};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -28,29 +26,29 @@ pub(super) fn cells(job: &Value, now: Timestamp) -> Vec<Value> {
         json!(status(job)),
         json!(completions(job)),
         json!(elapsed(&job["status"], now)),
-        created(job, now),
+        age_cell(job, now),
         json!(names),
         json!(images),
         json!(selector.map_or_else(|| NONE.to_owned(), |s| s.to_string())),
     ]
 }
 
-/// The first that holds.
+/// Returns the first status that applies, in order of precedence.
 fn status(job: &Value) -> &'static str {
-    let is = |kind: &str| {
+    let has_condition = |kind: &str| {
         job["status"]["conditions"].as_array().is_some_and(|list| list.iter().any(|c| c["type"] == kind && c["status"] == "True"))
     };
-    if is("Complete") {
+    if has_condition("Complete") {
         "Complete"
-    } else if is("Failed") {
+    } else if has_condition("Failed") {
         "Failed"
-    } else if meta::deleting(job) {
+    } else if meta::is_deleting(job) {
         "Terminating"
-    } else if is("Suspended") {
+    } else if has_condition("Suspended") {
         "Suspended"
-    } else if is("FailureTarget") {
+    } else if has_condition("FailureTarget") {
         "FailureTarget"
-    } else if is("SuccessCriteriaMet") {
+    } else if has_condition("SuccessCriteriaMet") {
         "SuccessCriteriaMet"
     } else {
         "Running"
@@ -60,13 +58,13 @@ fn status(job: &Value) -> &'static str {
 fn completions(job: &Value) -> String {
     let succeeded = job["status"]["succeeded"].as_i64().unwrap_or(0);
     match (job["spec"]["completions"].as_i64(), job["spec"]["parallelism"].as_i64().unwrap_or(0)) {
-        (Some(wanted), _) => format!("{succeeded}/{wanted}"),
+        (Some(total), _) => format!("{succeeded}/{total}"),
         (None, parallelism) if parallelism > 1 => format!("{succeeded}/1 of {parallelism}"),
         (None, _) => format!("{succeeded}/1"),
     }
 }
 
 fn elapsed(status: &Value, now: Timestamp) -> String {
-    let Some(start) = instant(&status["startTime"]) else { return String::new() };
-    duration::human(seconds(start, instant(&status["completionTime"]).unwrap_or(now)))
+    let Some(start) = parse_time(&status["startTime"]) else { return String::new() };
+    duration::format_human(seconds(start, parse_time(&status["completionTime"]).unwrap_or(now)))
 }

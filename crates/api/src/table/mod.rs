@@ -1,7 +1,7 @@
-//! Server-side tables (spec/api.md 5; spec/jobs.md 10): columns and cells per kind.
+//! Server-side tables for `kubectl get` (spec/api.md 5; spec/jobs.md 10).
 //!
-//! In: an object and the time as an argument. Out: column definitions, one row of cells, row conditions. All columns are always sent;
-//! kubectl decides which are wide. Never: a clock, a lookup of other objects.
+//! A row depends only on the object and the current time. All columns are sent, and kubectl hides
+//! the wide ones.
 
 mod certificate_signing_request;
 mod cron_job;
@@ -24,9 +24,9 @@ use piecework_json::{Value, json};
 const AGE: Column = ("Age", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp");
 const CONTAINERS: Column = ("Containers", "string", true, "Names of each container in the template.");
 const IMAGES: Column = ("Images", "string", true, "Images referenced by each container in the template.");
-/// What is printed for a list or text that is empty.
+/// Placeholder for an empty list or string.
 const NONE: &str = "<none>";
-/// What is printed for a time that is not known.
+/// Placeholder for an unknown value.
 const UNKNOWN: &str = "<unknown>";
 
 pub(crate) const JOB: Printer = Printer::new(job::COLUMNS, job::cells);
@@ -44,7 +44,7 @@ pub(crate) const SIGNING_REQUEST: Printer = Printer::new(certificate_signing_req
 /// Prints an `events.k8s.io` Event like its core equivalent.
 pub(crate) const EVENTS_V1_EVENT: Printer = Printer::new(event::COLUMNS, |object, now| event::cells(&events::to_core(object.clone()), now));
 
-/// `columnDefinitions` of the kind.
+/// Returns the kind's `columnDefinitions`.
 pub fn columns(kind: &Kind) -> Value {
     Value::Array(kind.strategy.printer.columns.iter().map(definition).collect())
 }
@@ -52,41 +52,41 @@ pub fn columns(kind: &Kind) -> Value {
 fn definition((name, kind, wide, description): &Column) -> Value {
     let format = if *name == "Name" { "name" } else { "" };
     let description = match description.split_once('#') {
-        Some((definition, field)) => descriptions::of_field(definition, field),
+        Some((definition, field)) => descriptions::for_field(definition, field),
         None => *description,
     };
     json!({"name": name, "type": kind, "format": format, "description": description, "priority": i32::from(*wide)})
 }
 
-/// (cells, row conditions) of one object.
+/// Returns an object's cells and row conditions.
 pub fn row(kind: &Kind, object: &Value, now: Timestamp) -> (Vec<Value>, Option<Value>) {
     let printer = &kind.strategy.printer;
     ((printer.cells)(object, now), (printer.conditions)(object))
 }
 
-fn instant(value: &Value) -> Option<Timestamp> {
+fn parse_time(value: &Value) -> Option<Timestamp> {
     value.as_str()?.parse().ok()
 }
 
-/// Whole seconds from `start` to `end`.
+/// Returns the whole seconds from `start` to `end`.
 fn seconds(start: Timestamp, end: Timestamp) -> i64 {
     end.as_second() - start.as_second()
 }
 
-/// How long ago a time was, as short text; `<unknown>` when there is none.
+/// Formats the time elapsed since `time`, or `<unknown>` if it is unset.
 fn age(time: &Value, now: Timestamp) -> String {
-    instant(time).map_or_else(|| UNKNOWN.to_owned(), |then| duration::human(seconds(then, now)))
+    parse_time(time).map_or_else(|| UNKNOWN.to_owned(), |then| duration::format_human(seconds(then, now)))
 }
 
-fn created(object: &Value, now: Timestamp) -> Value {
+fn age_cell(object: &Value, now: Timestamp) -> Value {
     json!(age(&object["metadata"]["creationTimestamp"], now))
 }
 
-fn text<'a>(value: &'a Value, absent: &'a str) -> &'a str {
-    value.as_str().filter(|text| !text.is_empty()).unwrap_or(absent)
+fn text<'a>(value: &'a Value, default: &'a str) -> &'a str {
+    value.as_str().filter(|text| !text.is_empty()).unwrap_or(default)
 }
 
-/// `a=1,b=2` of a map of labels, by key; `<none>` when there are none.
+/// Formats labels as sorted `a=1,b=2`, or `<none>`.
 fn labels(map: &Value) -> String {
     let pairs = map.as_object().into_iter().flatten().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
     let mut pairs: Vec<String> = pairs.collect();
@@ -95,7 +95,7 @@ fn labels(map: &Value) -> String {
     if joined.is_empty() { NONE.to_owned() } else { joined }
 }
 
-/// (names, images) of containers, comma-joined.
+/// Returns the comma-separated container names and images.
 fn containers(pod_spec: &Value) -> (String, String) {
     let joined = |field: &str| {
         let list = pod_spec["containers"].as_array().into_iter().flatten();

@@ -1,8 +1,6 @@
-//! Nodes (spec/api.md 5).
-//!
-//! In: a Node and the time. Out: its cells. Never: a judgement of the lease (the node controller writes the condition).
+//! Table output for Nodes (spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, UNKNOWN, created, text};
+use super::{AGE, Column, NAME, NONE, UNKNOWN, age_cell, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -33,7 +31,7 @@ pub(super) fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
         json!(meta::name(node)),
         json!(status(node)),
         json!(roles(node)),
-        created(node, now),
+        age_cell(node, now),
         json!(text(&info["kubeletVersion"], "")),
         json!(address("InternalIP")),
         json!(address("ExternalIP")),

@@ -1,8 +1,6 @@
-//! Pods: ready, status, restarts (spec/jobs.md 10.3; spec/api.md 5).
-//!
-//! In: a Pod and the time. Out: its cells and the row condition of finished Pods. Never: a phase of its own making.
+//! Table output for Pods (spec/jobs.md 10.3; spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, age, created, instant, text};
+use super::{AGE, Column, NAME, NONE, age, age_cell, parse_time, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -26,14 +24,14 @@ pub(super) const COLUMNS: &[Column] = &[
 
 pub(super) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&pod["spec"], &pod["status"]);
-    let summary = Summary::of(pod);
+    let summary = Summary::from_pod(pod);
     let gates = spec["readinessGates"].as_array().filter(|gates| !gates.is_empty());
     vec![
         json!(meta::name(pod)),
         json!(format!("{}/{}", summary.ready, summary.total)),
         json!(summary.reason),
         json!(restarts(&summary, now)),
-        created(pod, now),
+        age_cell(pod, now),
         json!(text(&status["podIPs"][0]["ip"], text(&status["podIP"], NONE))),
         json!(text(&spec["nodeName"], NONE)),
         json!(text(&status["nominatedNodeName"], NONE)),
@@ -41,7 +39,7 @@ pub(super) fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// Finished Pods carry a condition by which kubectl can hide them.
+/// Returns the row condition that lets kubectl hide finished Pods.
 pub(super) fn conditions(pod: &Value) -> Option<Value> {
     let phase = pod["status"]["phase"].as_str().filter(|phase| matches!(*phase, "Succeeded" | "Failed"))?;
     let message = if phase == "Succeeded" { "The pod has completed successfully." } else { "The pod failed." };
@@ -68,7 +66,8 @@ struct Summary {
     reason: String,
     ready: usize,
     total: usize,
-    /// Of init containers while one is to finish, then of app containers and sidecars.
+    /// Restarts of init containers during initialization, and of app containers and sidecars
+    /// afterwards.
     restarts: Restarts,
 }
 
@@ -82,10 +81,10 @@ impl Restarts {
     fn add(&mut self, container: &Value) {
         self.count += container["restartCount"].as_i64().unwrap_or(0);
         let finished = &container["lastState"]["terminated"]["finishedAt"];
-        let newer = match (&self.last, instant(finished)) {
+        let newer = match (&self.last, parse_time(finished)) {
             (_, None) => false,
             (None, Some(_)) => true,
-            (Some(known), Some(time)) => instant(known).is_none_or(|known| known < time),
+            (Some(latest), Some(time)) => parse_time(latest).is_none_or(|latest| latest < time),
         };
         if newer {
             self.last = Some(finished.clone());
@@ -94,7 +93,7 @@ impl Restarts {
 }
 
 impl Summary {
-    fn of(pod: &Value) -> Self {
+    fn from_pod(pod: &Value) -> Self {
         let (spec, status) = (&pod["spec"], &pod["status"]);
         let mut summary = Summary {
             reason: text(&status["reason"], text(&status["phase"], "")).to_owned(),
@@ -106,23 +105,23 @@ impl Summary {
             summary.reason = "SchedulingGated".into();
         }
         let mut sidecars = Restarts::default();
-        let initialising = summary.init_containers(spec, status, &mut sidecars);
+        let initialising = summary.add_init_containers(spec, status, &mut sidecars);
         if !initialising || has_condition(status, "Initialized", |c| c["status"] == "True") {
             summary.restarts = sidecars;
-            summary.containers(status);
+            summary.add_containers(status);
         }
-        if meta::deleting(pod) {
+        if meta::is_deleting(pod) {
             if status["reason"] == "NodeLost" {
                 summary.reason = "Unknown".into();
-            } else if !crate::pod::says_ended(pod) {
+            } else if !crate::pod::is_terminal_json(pod) {
                 summary.reason = "Terminating".into();
             }
         }
         summary
     }
 
-    /// Whether an init container is still to finish; the reason then says so.
-    fn init_containers(&mut self, spec: &Value, status: &Value, sidecars: &mut Restarts) -> bool {
+    /// Adds the init container statuses. Returns true and sets the reason if one has not finished.
+    fn add_init_containers(&mut self, spec: &Value, status: &Value, sidecars: &mut Restarts) -> bool {
         let declared = spec["initContainers"].as_array().map_or(&[] as &[Value], Vec::as_slice);
         let sidecar = |name: &Value| declared.iter().any(|c| c["name"] == *name && c["restartPolicy"] == "Always");
         self.total += declared.iter().filter(|c| c["restartPolicy"] == "Always").count();
@@ -134,14 +133,14 @@ impl Summary {
                 sidecars.add(container);
                 self.ready += usize::from(container["ready"] == true);
             }
-            let ended = &container["state"]["terminated"];
-            if unfinished.is_some() || ended["exitCode"] == 0 || (is_sidecar && container["started"] == true) {
+            let terminated = &container["state"]["terminated"];
+            if unfinished.is_some() || terminated["exitCode"] == 0 || (is_sidecar && container["started"] == true) {
                 continue;
             }
             let waiting = text(&container["state"]["waiting"]["reason"], "");
-            unfinished = Some(if !ended.is_null() {
-                match text(&ended["reason"], "") {
-                    "" => format!("Init:{}", end_code(ended)),
+            unfinished = Some(if !terminated.is_null() {
+                match text(&terminated["reason"], "") {
+                    "" => format!("Init:{}", format_exit(terminated)),
                     reason => format!("Init:{reason}"),
                 }
             } else if !waiting.is_empty() && waiting != "PodInitializing" {
@@ -159,8 +158,9 @@ impl Summary {
         }
     }
 
-    /// The reason of the first container that has one, found from the last to the first; one that completed does not hide one that failed.
-    fn containers(&mut self, status: &Value) {
+    /// Adds the app container statuses. The first container with a reason wins, except that
+    /// `Completed` never hides a failure.
+    fn add_containers(&mut self, status: &Value) {
         let mut running = false;
         let mut failed = None;
         for container in status["containerStatuses"].as_array().into_iter().flatten().rev() {
@@ -177,7 +177,7 @@ impl Summary {
                 self.reason = waiting.to_owned();
             } else if !state["terminated"].is_null() {
                 self.reason = match text(&state["terminated"]["reason"], "") {
-                    "" => end_code(&state["terminated"]),
+                    "" => format_exit(&state["terminated"]),
                     reason => reason.to_owned(),
                 };
                 if state["terminated"]["exitCode"].as_i64().is_some_and(|code| code != 0) {
@@ -197,10 +197,10 @@ impl Summary {
     }
 }
 
-fn end_code(ended: &Value) -> String {
-    match ended["signal"].as_i64() {
+fn format_exit(terminated: &Value) -> String {
+    match terminated["signal"].as_i64() {
         Some(signal) if signal != 0 => format!("Signal:{signal}"),
-        _ => format!("ExitCode:{}", ended["exitCode"].as_i64().unwrap_or(0)),
+        _ => format!("ExitCode:{}", terminated["exitCode"].as_i64().unwrap_or(0)),
     }
 }
 

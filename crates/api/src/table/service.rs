@@ -1,15 +1,13 @@
-//! Tables of Services, Endpoints and EndpointSlices (spec/api.md 5).
-//!
-//! In: an object, the time. Out: columns and cells. Never: a lookup of other objects.
+//! Table output for Services, Endpoints and EndpointSlices (spec/api.md 5).
 
-use super::{AGE, Column, NAME, NONE, created, labels, text};
+use super::{AGE, Column, NAME, NONE, age_cell, labels, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
-/// Endpoints and ports shown before the rest is only counted.
-const SHOWN: usize = 3;
+/// Maximum number of endpoints or ports listed in a cell.
+const MAX_LISTED: usize = 3;
 
 pub(super) const SERVICE: &[Column] = &[
     NAME,
@@ -36,63 +34,63 @@ pub(super) fn service(object: &Value, now: Timestamp) -> Vec<Value> {
         format!("{}{node}/{}", port["port"], text(&port["protocol"], "TCP"))
     };
     let ports: Vec<String> = spec["ports"].as_array().into_iter().flatten().map(port).collect();
-    let outside: Vec<&str> = spec["externalIPs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let outside = match text(&spec["type"], "ClusterIP") {
+    let external: Vec<&str> = spec["externalIPs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let external = match text(&spec["type"], "ClusterIP") {
         "ExternalName" => text(&spec["externalName"], NONE).to_owned(),
         "LoadBalancer" => {
-            let given = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-            let given: BTreeSet<&str> = given.map(|one| text(&one["ip"], text(&one["hostname"], ""))).collect();
-            let all: Vec<&str> = given.into_iter().filter(|one| !one.is_empty()).chain(outside).collect();
+            let ingress = object["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
+            let ingress: BTreeSet<&str> = ingress.map(|entry| text(&entry["ip"], text(&entry["hostname"], ""))).collect();
+            let all: Vec<&str> = ingress.into_iter().filter(|entry| !entry.is_empty()).chain(external).collect();
             if all.is_empty() { "<pending>".to_owned() } else { all.join(",") }
         }
-        _ => some(outside.join(",")),
+        _ => or_none(external.join(",")),
     };
     vec![
         json!(meta::name(object)),
         spec["type"].clone(),
         json!(text(&spec["clusterIP"], NONE)),
-        json!(outside),
-        json!(some(ports.join(","))),
-        json!(created(object, now)),
+        json!(external),
+        json!(or_none(ports.join(","))),
+        json!(age_cell(object, now)),
         json!(labels(&spec["selector"])),
     ]
 }
 
-fn some(text: String) -> String {
+fn or_none(text: String) -> String {
     if text.is_empty() { NONE.to_owned() } else { text }
 }
 
-/// The first few, and how many more there are.
-fn few(all: &[String]) -> String {
-    few_of(all, all.len())
+/// Lists the first few items and counts the rest.
+fn summarize(all: &[String]) -> String {
+    summarize_prefix(all, all.len())
 }
 
-/// `first`: at least those that are shown.
-fn few_of(first: &[String], count: usize) -> String {
-    let shown = first[..first.len().min(SHOWN)].join(",");
-    if count > SHOWN { format!("{shown} + {} more...", count - SHOWN) } else { shown }
+/// Like `summarize`, given only a prefix of the `count` items.
+fn summarize_prefix(first: &[String], count: usize) -> String {
+    let listed = first[..first.len().min(MAX_LISTED)].join(",");
+    if count > MAX_LISTED { format!("{listed} + {} more...", count - MAX_LISTED) } else { listed }
 }
 
-/// `10.0.0.1:80`, `[fd00::1]:80`
+/// Formats an address and port, such as `10.0.0.1:80` or `[fd00::1]:80`.
 fn with_port(address: &str, port: &Value) -> String {
     if address.contains(':') { format!("[{address}]:{port}") } else { format!("{address}:{port}") }
 }
 
 pub(super) fn endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
-    // Each port of each address is one: there may be hundreds of millions.
+    // There can be hundreds of millions of address and port pairs, so only count them.
     let (mut first, mut count) = (Vec::new(), 0);
     for subset in object["subsets"].as_array().into_iter().flatten() {
         let [addresses, ports] = ["addresses", "ports"].map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));
         count += addresses.len() * ports.len().max(1);
-        let addresses = || addresses.iter().take(SHOWN).map(|address| text(&address["ip"], ""));
+        let addresses = || addresses.iter().take(MAX_LISTED).map(|address| text(&address["ip"], ""));
         match ports {
             [] => first.extend(addresses().map(str::to_owned)),
-            _ => first.extend(ports.iter().take(SHOWN).flat_map(|port| addresses().map(move |address| with_port(address, &port["port"])))),
+            _ => first.extend(ports.iter().take(MAX_LISTED).flat_map(|port| addresses().map(move |address| with_port(address, &port["port"])))),
         }
     }
-    // Nothing is shown where there are endpoints that are not ready.
-    let none = object["subsets"].as_array().is_none_or(Vec::is_empty);
-    vec![json!(meta::name(object)), json!(if none { NONE.to_owned() } else { few_of(&first, count) }), json!(created(object, now))]
+    // The cell is blank, not `<none>`, if there are only unready endpoints.
+    let is_empty = object["subsets"].as_array().is_none_or(Vec::is_empty);
+    vec![json!(meta::name(object)), json!(if is_empty { NONE.to_owned() } else { summarize_prefix(&first, count) }), json!(age_cell(object, now))]
 }
 
 pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
@@ -114,9 +112,9 @@ pub(super) fn slice(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
         object["addressType"].clone(),
-        json!(unset(few(&ports))),
-        json!(unset(few(&addresses))),
-        json!(created(object, now)),
+        json!(unset(summarize(&ports))),
+        json!(unset(summarize(&addresses))),
+        json!(age_cell(object, now)),
     ]
 }
 
@@ -133,13 +131,13 @@ mod tests {
             "ports": [{"port": 80, "protocol": "TCP"}, {"port": 53, "protocol": "UDP"}]}});
         assert_eq!(service(&object, now), ["s", "ClusterIP", "10.96.1.2", "<none>", "80/TCP,53/UDP", "60s", "a=b"].map(Value::from));
         let ports = json!([{"port": 80, "protocol": "TCP", "nodePort": 30_080}]);
-        for (kind, status, outside) in [
+        for (kind, status, external) in [
             ("NodePort", json!({"loadBalancer": {}}), "<none>"),
             ("LoadBalancer", json!({"loadBalancer": {}}), "<pending>"),
             ("LoadBalancer", json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.9"}, {"hostname": "a.example"}]}}), "192.0.2.9,a.example"),
         ] {
             let object = json!({"metadata": metadata, "spec": {"type": kind, "clusterIP": "10.96.1.2", "ports": ports}, "status": status});
-            assert_eq!(service(&object, now)[1..5], [kind, "10.96.1.2", outside, "80:30080/TCP"].map(Value::from));
+            assert_eq!(service(&object, now)[1..5], [kind, "10.96.1.2", external, "80:30080/TCP"].map(Value::from));
         }
         let address = |ip: &str| json!({"ip": ip});
         let object = json!({"metadata": metadata, "subsets": [{"ports": [{"port": 80}],

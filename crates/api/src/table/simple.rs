@@ -1,6 +1,6 @@
 //! Printers for kinds with few columns (spec/api.md 5). Secrets show only their number of keys.
 
-use super::{AGE, NAME, Printer, containers, created, labels, text};
+use super::{AGE, NAME, Printer, containers, age_cell, labels, text};
 use crate::meta;
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
@@ -9,14 +9,14 @@ pub(crate) const NAMESPACE: Printer =
     Printer::new(&[NAME, ("Status", "string", false, "The status of the namespace"), AGE], format_namespace);
 
 fn format_namespace(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), object["status"]["phase"].clone(), created(object, now)]
+    vec![json!(meta::name(object)), object["status"]["phase"].clone(), age_cell(object, now)]
 }
 
 pub(crate) const CONFIG_MAP: Printer =
     Printer::new(&[NAME, ("Data", "string", false, "io.k8s.api.core.v1.ConfigMap#data"), AGE], format_config_map);
 
 fn format_config_map(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), count_keys(object, &["data", "binaryData"]), created(object, now)]
+    vec![json!(meta::name(object)), count_keys(object, &["data", "binaryData"]), age_cell(object, now)]
 }
 
 pub(crate) const SECRET: Printer = Printer::new(
@@ -25,14 +25,14 @@ pub(crate) const SECRET: Printer = Printer::new(
 );
 
 fn format_secret(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), object["type"].clone(), count_keys(object, &["data"]), created(object, now)]
+    vec![json!(meta::name(object)), object["type"].clone(), count_keys(object, &["data"]), age_cell(object, now)]
 }
 
 pub(crate) const SERVICE_ACCOUNT: Printer =
     Printer::new(&[NAME, ("Secrets", "string", false, "io.k8s.api.core.v1.ServiceAccount#secrets"), AGE], format_service_account);
 
 fn format_service_account(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), json!(object["secrets"].as_array().map_or(0, Vec::len)), created(object, now)]
+    vec![json!(meta::name(object)), json!(object["secrets"].as_array().map_or(0, Vec::len)), age_cell(object, now)]
 }
 
 pub(crate) const POD_TEMPLATE: Printer = Printer::new(
@@ -63,7 +63,7 @@ pub(crate) const PRIORITY_CLASS: Printer = Printer::new(
 
 fn format_priority_class(object: &Value, now: Timestamp) -> Vec<Value> {
     let default = json!(object["globalDefault"] == true);
-    vec![json!(meta::name(object)), object["value"].clone(), default, created(object, now), object["preemptionPolicy"].clone()]
+    vec![json!(meta::name(object)), object["value"].clone(), default, age_cell(object, now), object["preemptionPolicy"].clone()]
 }
 
 pub(crate) const RESOURCE_QUOTA: Printer = Printer::new(
@@ -83,7 +83,7 @@ pub(crate) const RESOURCE_QUOTA: Printer = Printer::new(
 
 fn format_resource_quota(object: &Value, now: Timestamp) -> Vec<Value> {
     let (requests, limits) = quota(object);
-    vec![json!(meta::name(object)), json!(requests), json!(limits), created(object, now)]
+    vec![json!(meta::name(object)), json!(requests), json!(limits), age_cell(object, now)]
 }
 
 pub(crate) const DISRUPTION_BUDGET: Printer = Printer::new(
@@ -104,14 +104,14 @@ fn format_disruption_budget(object: &Value, now: Timestamp) -> Vec<Value> {
         number => json!(number.to_string()),
     };
     let allowed = json!(object["status"]["disruptionsAllowed"].as_i64().unwrap_or(0));
-    vec![json!(meta::name(object)), amount("minAvailable"), amount("maxUnavailable"), allowed, created(object, now)]
+    vec![json!(meta::name(object)), amount("minAvailable"), amount("maxUnavailable"), allowed, age_cell(object, now)]
 }
 
 pub(crate) const LEASE: Printer =
     Printer::new(&[NAME, ("Holder", "string", false, "io.k8s.api.coordination.v1.LeaseSpec#holderIdentity"), AGE], format_lease);
 
 fn format_lease(object: &Value, now: Timestamp) -> Vec<Value> {
-    vec![json!(meta::name(object)), json!(text(&object["spec"]["holderIdentity"], "")), created(object, now)]
+    vec![json!(meta::name(object)), json!(text(&object["spec"]["holderIdentity"], "")), age_cell(object, now)]
 }
 
 pub(crate) const ROLE_BINDING: Printer = Printer::new(
@@ -143,7 +143,7 @@ fn format_role_binding(object: &Value, now: Timestamp) -> Vec<Value> {
     vec![
         json!(meta::name(object)),
         json!(role),
-        created(object, now),
+        age_cell(object, now),
         subjects(object, "User"),
         subjects(object, "Group"),
         subjects(object, "ServiceAccount"),
@@ -155,7 +155,7 @@ fn count_keys(object: &Value, fields: &[&str]) -> Value {
     json!(count)
 }
 
-/// Names of a binding's subjects of one kind, comma-joined.
+/// Returns the comma-separated names of a binding's subjects of one kind.
 fn subjects(binding: &Value, kind: &str) -> Value {
     let subjects = binding["subjects"].as_array().into_iter().flatten().filter(|subject| subject["kind"] == kind);
     let names: Vec<String> = subjects
@@ -167,7 +167,7 @@ fn subjects(binding: &Value, kind: &str) -> Value {
     json!(names.join(", "))
 }
 
-/// (`requests.cpu: 1/4, pods: 0/2`, the same for `limits.`), by name.
+/// Formats the request and limit cells of a quota, such as `pods: 0/2, requests.cpu: 1/4`.
 fn quota(object: &Value) -> (String, String) {
     let mut hard: Vec<(&Text, &str)> = object["status"]["hard"]
         .as_object()

@@ -1,8 +1,6 @@
-//! Columns and cells of claims, volumes and storage classes (upstream's printers).
-//!
-//! In: an object, the time. Out: cells. Never: a look at the other object of a binding.
+//! Table output for PersistentVolumeClaims, PersistentVolumes and StorageClasses.
 
-use super::{AGE, Column, NAME, created, text};
+use super::{AGE, Column, NAME, age_cell, text};
 use crate::{admission::storage_class::is_default, meta};
 use jiff::Timestamp;
 use piecework_json::{Value, json};
@@ -46,7 +44,7 @@ pub(super) const CLASS: &[Column] = &[
 
 pub(super) fn claim(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::deleting(object) { "Terminating" } else { text(&status["phase"], "") };
+    let phase = if meta::is_deleting(object) { "Terminating" } else { text(&status["phase"], "") };
     let volume = text(&spec["volumeName"], "");
     let (capacity, modes) = if volume.is_empty() {
         (String::new(), String::new())
@@ -59,22 +57,22 @@ pub(super) fn claim(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(volume),
         json!(capacity),
         json!(modes),
-        json!(crate::admission::storage_class::named(object).unwrap_or_default()),
+        json!(crate::admission::storage_class::class_name(object).unwrap_or_default()),
         json!(text(&spec["volumeAttributesClassName"], UNSET)),
-        created(object, now),
+        age_cell(object, now),
         json!(text(&spec["volumeMode"], UNSET)),
     ]
 }
 
 pub(super) fn volume(object: &Value, now: Timestamp) -> Vec<Value> {
     let (spec, status) = (&object["spec"], &object["status"]);
-    let phase = if meta::deleting(object) { "Terminating" } else { text(&status["phase"], "") };
+    let phase = if meta::is_deleting(object) { "Terminating" } else { text(&status["phase"], "") };
     let claim = match &spec["claimRef"] {
-        Value::Object(of) => {
+        Value::Object(claim_ref) => {
             format!(
                 "{}/{}",
-                of.get("namespace").and_then(Value::as_str).unwrap_or(""),
-                of.get("name").and_then(Value::as_str).unwrap_or("")
+                claim_ref.get("namespace").and_then(Value::as_str).unwrap_or(""),
+                claim_ref.get("name").and_then(Value::as_str).unwrap_or("")
             )
         }
         _ => String::new(),
@@ -86,10 +84,10 @@ pub(super) fn volume(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(text(&spec["persistentVolumeReclaimPolicy"], "")),
         json!(phase),
         json!(claim),
-        json!(crate::admission::storage_class::named(object).unwrap_or_default()),
+        json!(crate::admission::storage_class::class_name(object).unwrap_or_default()),
         json!(text(&spec["volumeAttributesClassName"], UNSET)),
         json!(text(&status["reason"], "")),
-        created(object, now),
+        age_cell(object, now),
         json!(text(&spec["volumeMode"], UNSET)),
     ]
 }
@@ -102,14 +100,14 @@ pub(super) fn class(object: &Value, now: Timestamp) -> Vec<Value> {
         json!(text(&object["reclaimPolicy"], "Delete")),
         json!(text(&object["volumeBindingMode"], "Immediate")),
         json!(object["allowVolumeExpansion"] == true),
-        created(object, now),
+        age_cell(object, now),
     ]
 }
 
-/// `RWO,ROX`, in the order in which upstream names them.
+/// Abbreviates access modes in upstream's order, such as `RWO,ROX`.
 fn access_modes(modes: &Value) -> String {
-    let asked: Vec<&str> = modes.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let names: Vec<&str> = modes.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let short = [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
-    let short = short.iter().filter(|(mode, _)| asked.contains(mode)).map(|(_, short)| *short);
+    let short = short.iter().filter(|(mode, _)| names.contains(mode)).map(|(_, short)| *short);
     short.collect::<Vec<_>>().join(",")
 }

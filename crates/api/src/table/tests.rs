@@ -1,4 +1,4 @@
-//! Cases of tables. In: nothing. Never: anything but assertions.
+//! Tests for table output.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -13,20 +13,20 @@ fn cells(api_version: &str, kind: &str, object: Value) -> Vec<Value> {
 }
 
 #[test]
-fn as_many_cells_as_columns_even_for_empty_objects() {
+fn cell_count_matches_columns() {
     for kind in kinds() {
         let columns = columns(kind);
         for object in [json!({}), json!({"metadata": {"name": "x", "creationTimestamp": "2026-11-23T16:58:00Z"}})] {
             assert_eq!(columns.as_array().unwrap().len(), row(kind, &object, now()).0.len(), "{}", kind.kind);
         }
-        let named = columns.as_array().unwrap().iter().any(|c| c["name"] == "Name");
-        assert!(named, "{}", kind.kind);
-        let described = columns
+        let has_name = columns.as_array().unwrap().iter().any(|c| c["name"] == "Name");
+        assert!(has_name, "{}", kind.kind);
+        let has_descriptions = columns
             .as_array()
             .unwrap()
             .iter()
             .all(|c| c["description"].as_str().is_some_and(|text| !text.is_empty() && !text.starts_with("io.k8s.")));
-        assert!(described, "{columns}");
+        assert!(has_descriptions, "{columns}");
     }
 }
 
@@ -57,10 +57,10 @@ fn column_names() {
     assert_eq!(columns(by_kind("v1", "Pod").unwrap())[0]["format"], "name");
 }
 
-/// Most columns are described as the field that they show.
+/// Most columns use the description of the field they show.
 #[test]
 fn column_descriptions() {
-    let known: Value = serde_json::from_str(include_str!("../../schema/descriptions.json")).unwrap();
+    let descriptions: Value = serde_json::from_str(include_str!("../../schema/descriptions.json")).unwrap();
     for (kind, column, definition, field) in [
         ("Job", "Name", "apimachinery.pkg.apis.meta.v1.ObjectMeta", "name"),
         ("Job", "Age", "apimachinery.pkg.apis.meta.v1.ObjectMeta", "creationTimestamp"),
@@ -73,9 +73,9 @@ fn column_descriptions() {
         ("CronJob", "Last Schedule", "api.batch.v1.CronJobStatus", "lastScheduleTime"),
     ] {
         let columns = columns(by_kind("batch/v1", kind).unwrap());
-        let shown = columns.as_array().unwrap().iter().find(|shown| shown["name"] == column).unwrap();
-        let text = known["definitions"][format!("io.k8s.{definition}")][1][field].as_u64().unwrap();
-        assert_eq!(shown["description"], known["texts"][text as usize], "{kind} {column}");
+        let actual = columns.as_array().unwrap().iter().find(|actual| actual["name"] == column).unwrap();
+        let text = descriptions["definitions"][format!("io.k8s.{definition}")][1][field].as_u64().unwrap();
+        assert_eq!(actual["description"], descriptions["texts"][text as usize], "{kind} {column}");
     }
 }
 
@@ -98,21 +98,21 @@ fn jobs() {
         (json!({"completions": 1}), json!({"conditions": condition("SuccessCriteriaMet")}), ["SuccessCriteriaMet", "0/1", ""]),
         (json!({"completions": 1}), json!({"conditions": [{"type": "Complete", "status": "False"}]}), ["Running", "0/1", ""]),
     ] {
-        let found = cells("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": spec, "status": status}));
-        assert_eq!(found[1..4], expected.map(Value::from), "{status}");
+        let actual = cells("batch/v1", "Job", json!({"metadata": {"name": "j"}, "spec": spec, "status": status}));
+        assert_eq!(actual[1..4], expected.map(Value::from), "{status}");
     }
-    let whole = cells(
+    let full_row = cells(
         "batch/v1",
         "Job",
         json!({"metadata": {"name": "pi", "creationTimestamp": "2026-11-21T17:00:00Z", "deletionTimestamp": "2026-11-23T17:00:00Z"},
             "spec": {"completions": 1, "selector": {"matchLabels": {"b": "2", "a": "1"}}, "template": {"spec": {"containers": [{"name": "x", "image": "i"}, {"name": "y", "image": "j"}]}}}}),
     );
-    assert_eq!(whole, ["pi", "Terminating", "0/1", "", "2d", "x,y", "i,j", "a=1,b=2"].map(Value::from));
+    assert_eq!(full_row, ["pi", "Terminating", "0/1", "", "2d", "x,y", "i,j", "a=1,b=2"].map(Value::from));
 }
 
 #[test]
 fn pods() {
-    let ended = |reason: &str, code: i64| json!({"terminated": {"exitCode": code, "reason": reason}});
+    let terminated = |reason: &str, code: i64| json!({"terminated": {"exitCode": code, "reason": reason}});
     let one = |state: Value| json!([{"name": "c", "state": state}]);
     let rows: Vec<(Value, &str, &str, &str)> = vec![
         (json!({"phase": "Pending"}), "0/1", "Pending", "0"),
@@ -129,10 +129,10 @@ fn pods() {
             "Running",
             "2 (2m ago)",
         ),
-        (json!({"phase": "Succeeded", "containerStatuses": one(ended("Completed", 0))}), "0/1", "Completed", "0"),
-        (json!({"phase": "Failed", "containerStatuses": one(ended("Error", 1))}), "0/1", "Error", "0"),
-        (json!({"phase": "Failed", "containerStatuses": one(ended("OOMKilled", 137))}), "0/1", "OOMKilled", "0"),
-        (json!({"phase": "Failed", "containerStatuses": one(ended("", 3))}), "0/1", "ExitCode:3", "0"),
+        (json!({"phase": "Succeeded", "containerStatuses": one(terminated("Completed", 0))}), "0/1", "Completed", "0"),
+        (json!({"phase": "Failed", "containerStatuses": one(terminated("Error", 1))}), "0/1", "Error", "0"),
+        (json!({"phase": "Failed", "containerStatuses": one(terminated("OOMKilled", 137))}), "0/1", "OOMKilled", "0"),
+        (json!({"phase": "Failed", "containerStatuses": one(terminated("", 3))}), "0/1", "ExitCode:3", "0"),
         (
             json!({"phase": "Failed", "containerStatuses": one(json!({"terminated": {"exitCode": 137, "signal": 9}}))}),
             "0/1",
@@ -148,16 +148,17 @@ fn pods() {
         ),
         (
             json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}],
-                "containerStatuses": [{"name": "a", "state": ended("Completed", 0)}, {"name": "b", "ready": false, "state": {"running": {}}}]}),
+                "containerStatuses": [{"name": "a", "state": terminated("Completed", 0)}, {"name": "b", "ready": false, "state": {"running": {}}}]}),
             "0/1",
             "NotReady",
             "0",
         ),
-        (json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": ended("Error", 1)}]}), "0/1", "Init:Error", "0"),
-        // One that completed does not hide one that failed, and init containers that are done are not counted any more.
+        (json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": terminated("Error", 1)}]}), "0/1", "Init:Error", "0"),
+        // A completed container does not hide a failed one, and finished init containers' restarts
+        // are not counted.
         (
-            json!({"phase": "Failed", "initContainerStatuses": [{"name": "i", "restartCount": 4, "state": ended("Completed", 0)}],
-                "containerStatuses": [{"name": "a", "state": ended("Completed", 0)}, {"name": "b", "restartCount": 1, "state": ended("Error", 3)}]}),
+            json!({"phase": "Failed", "initContainerStatuses": [{"name": "i", "restartCount": 4, "state": terminated("Completed", 0)}],
+                "containerStatuses": [{"name": "a", "state": terminated("Completed", 0)}, {"name": "b", "restartCount": 1, "state": terminated("Error", 3)}]}),
             "0/1",
             "Error",
             "1",
@@ -247,7 +248,7 @@ fn cron_job_cells() {
             json!(["c", "* * * * *", "Europe/Paris", "True", 2, "60s", "<unknown>", "a,b", "x,y", "<none>"]),
         ),
     ] {
-        let found = cells("batch/v1", "CronJob", json!({"metadata": {"name": "c"}, "spec": spec, "status": status}));
-        assert_eq!(json!(found), expected);
+        let actual = cells("batch/v1", "CronJob", json!({"metadata": {"name": "c"}, "spec": spec, "status": status}));
+        assert_eq!(json!(actual), expected);
     }
 }

@@ -1,62 +1,61 @@
-//! Rules of ConfigMaps and Secrets: keys, sizes, immutability, the keys that a Secret's type demands.
-//!
-//! In: the new object and, on update, the stored one. Out: field errors. Never: the content of a value in an error.
+//! Validates ConfigMaps and Secrets. Errors never include data values.
 
 use super::meta::{
-    fields::{entries, present, text},
+    fields::{entries, is_present, text},
     metadata::IMMUTABLE,
 };
 use crate::{names, status::FieldError};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::{Map, Value, json};
 
-/// All values of a ConfigMap or Secret together, in bytes.
+/// Maximum total size of the values in a ConfigMap or Secret.
 const MAX_BYTES: usize = 1024 * 1024;
 
-/// A ConfigMap.
-pub fn config_map(object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    frozen(object, old, &["data", "binaryData"], errors);
+/// Validates a ConfigMap's keys, size and immutability.
+pub fn validate_config_map(object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    validate_immutable(object, old, &["data", "binaryData"], errors);
     let mut bytes = 0;
     for field in ["data", "binaryData"] {
-        keys(object, field, errors);
+        validate_keys(object, field, errors);
         for (key, value) in entries(&object[field]) {
-            bytes += if field == "data" { value.as_str().map_or(0, str::len) } else { decoded(value, field, key, errors) };
-            if field == "data" && present(&object["binaryData"], key) {
+            bytes += if field == "data" { value.as_str().map_or(0, str::len) } else { decoded_len(value, field, key, errors) };
+            if field == "data" && is_present(&object["binaryData"], key) {
                 errors.push(FieldError::invalid(format!("data[{key}]"), key.as_str(), "duplicate of key present in binaryData"));
             }
         }
     }
-    // Upstream's way to say: the object as a whole.
-    size(bytes, "[]", errors);
+    // Upstream uses this path for the whole object.
+    validate_size(bytes, "[]", errors);
 }
 
-/// A Secret; `stringData` was merged into `data` by defaulting.
-pub fn secret(object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a Secret, including the keys that its type requires. Defaulting has already merged
+/// `stringData` into `data`.
+pub fn validate_secret(object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     if old.is_some_and(|old| text(old, "type") != text(object, "type")) {
         errors.push(FieldError::invalid("type", object["type"].clone(), IMMUTABLE));
     }
-    frozen(object, old, &["data"], errors);
-    keys(object, "data", errors);
+    validate_immutable(object, old, &["data"], errors);
+    validate_keys(object, "data", errors);
     let mut bytes = 0;
     for (key, value) in entries(&object["data"]) {
-        bytes += decoded(value, "data", key, errors);
+        bytes += decoded_len(value, "data", key, errors);
     }
-    size(bytes, "data", errors);
-    let has = |key: &str| present(&object["data"], key);
-    let demand = |key: &str| {
+    validate_size(bytes, "data", errors);
+    let has = |key: &str| is_present(&object["data"], key);
+    let require = |key: &str| {
         if !has(key) {
             errors.push(FieldError::required(format!("data[{key}]"), ""));
         }
     };
     match text(object, "type") {
-        "kubernetes.io/dockerconfigjson" => credentials(object, ".dockerconfigjson", errors),
-        "kubernetes.io/dockercfg" => credentials(object, ".dockercfg", errors),
-        // Here an empty value is as good as none.
+        "kubernetes.io/dockerconfigjson" => validate_credentials(object, ".dockerconfigjson", errors),
+        "kubernetes.io/dockercfg" => validate_credentials(object, ".dockercfg", errors),
+        // For this type, an empty value counts as missing.
         "kubernetes.io/ssh-auth" if text(&object["data"], "ssh-privatekey").is_empty() => {
             errors.push(FieldError::required("data[ssh-privatekey]", ""));
         }
-        "kubernetes.io/tls" => ["tls.crt", "tls.key"].into_iter().for_each(demand),
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => ["username", "password"].into_iter().for_each(demand),
+        "kubernetes.io/tls" => ["tls.crt", "tls.key"].into_iter().for_each(require),
+        "kubernetes.io/basic-auth" if !has("username") && !has("password") => ["username", "password"].into_iter().for_each(require),
         "kubernetes.io/service-account-token" => {
             let name = "kubernetes.io/service-account.name";
             if text(&object["metadata"]["annotations"], name).is_empty() {
@@ -67,10 +66,10 @@ pub fn secret(object: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>)
     }
 }
 
-/// What registries are shown has to be there, and a JSON object.
-fn credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>) {
+/// Checks that the registry credentials are present and are a JSON object.
+fn validate_credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>) {
     let path = format!("data[{key}]");
-    if !present(&secret["data"], key) {
+    if !is_present(&secret["data"], key) {
         return errors.push(FieldError::required(path, ""));
     }
     let content = BASE64.decode(secret["data"][key].as_str().unwrap_or_default()).unwrap_or_default();
@@ -79,30 +78,30 @@ fn credentials(secret: &Value, key: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn keys(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
+fn validate_keys(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
     for (key, _) in entries(&object[field]) {
-        errors.extend(names::config_key(key).into_iter().map(|why| FieldError::invalid(format!("{field}[{key}]"), key.as_str(), why)));
+        errors.extend(names::config_key(key).into_iter().map(|error| FieldError::invalid(format!("{field}[{key}]"), key.as_str(), error)));
     }
 }
 
-fn decoded(value: &Value, field: &str, key: &str, errors: &mut Vec<FieldError>) -> usize {
+fn decoded_len(value: &Value, field: &str, key: &str, errors: &mut Vec<FieldError>) -> usize {
     match BASE64.decode(value.as_str().unwrap_or_default()) {
         Ok(bytes) => bytes.len(),
-        Err(why) => {
-            errors.push(FieldError::invalid(format!("{field}[{key}]"), "<not shown>", format!("must be base64: {why}")));
+        Err(error) => {
+            errors.push(FieldError::invalid(format!("{field}[{key}]"), "<not shown>", format!("must be base64: {error}")));
             0
         }
     }
 }
 
-fn size(bytes: usize, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_size(bytes: usize, path: &str, errors: &mut Vec<FieldError>) {
     if bytes > MAX_BYTES {
         errors.push(FieldError::too_long(path, MAX_BYTES));
     }
 }
 
-/// `immutable: true` can only be undone by deleting the object.
-fn frozen(object: &Value, old: Option<&Value>, fields: &[&str], errors: &mut Vec<FieldError>) {
+/// Rejects changes to an object marked `immutable`, including clearing that flag.
+fn validate_immutable(object: &Value, old: Option<&Value>, fields: &[&str], errors: &mut Vec<FieldError>) {
     let Some(old) = old.filter(|old| old["immutable"] == json!(true)) else { return };
     if object["immutable"] != true {
         errors.push(FieldError::forbidden("immutable", format!("{IMMUTABLE} when `immutable` is set")));

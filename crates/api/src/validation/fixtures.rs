@@ -1,13 +1,12 @@
-//! Valid objects that the cases of validation and of refusals change one field of. In: nothing. Out: prepared objects. Never: anything
-//! refused.
+//! Valid objects and helpers for validation tests.
 #![allow(clippy::unwrap_used)]
 
 use crate::{defaults, kinds::by_kind, strategy};
 use piecework_json::{Value, json};
 
-/// As the API server would store it, the seed's Job.
+/// Returns the example Job from the Jobs page, as the API server would store it.
 pub(crate) fn job() -> Value {
-    prepared(
+    prepare(
         "batch/v1",
         "Job",
         json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "pi", "namespace": "default", "uid": "U"},
@@ -16,9 +15,9 @@ pub(crate) fn job() -> Value {
     )
 }
 
-/// As the API server would store it, a greeting every minute.
+/// Returns a CronJob that runs every minute, as the API server would store it.
 pub(crate) fn cron_job() -> Value {
-    prepared(
+    prepare(
         "batch/v1",
         "CronJob",
         json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "hello", "namespace": "default", "uid": "U"},
@@ -27,9 +26,9 @@ pub(crate) fn cron_job() -> Value {
     )
 }
 
-/// A small bare Pod.
+/// Returns a minimal standalone Pod.
 pub(crate) fn pod() -> Value {
-    prepared(
+    prepare(
         "v1",
         "Pod",
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p", "namespace": "default", "uid": "U"},
@@ -37,21 +36,21 @@ pub(crate) fn pod() -> Value {
     )
 }
 
-/// Defaulted and prepared like a created object.
-pub(crate) fn prepared(api_version: &str, kind: &str, mut object: Value) -> Value {
+/// Defaults and prepares an object as a create would.
+pub(crate) fn prepare(api_version: &str, kind: &str, mut object: Value) -> Value {
     let kind = by_kind(api_version, kind).unwrap();
     defaults::apply(kind, &mut object);
     strategy::prepare_create(kind, &mut object, "2026-11-23T17:00:00Z".parse().unwrap());
     object
 }
 
-/// The object with the value at a JSON pointer replaced (null removes the field).
+/// Replaces the values at the given JSON pointers. Null removes a field.
 pub(crate) fn with(mut object: Value, changes: &[(&str, Value)]) -> Value {
     for (pointer, value) in changes {
         let (parent, field) = pointer.rsplit_once('/').unwrap();
-        let parent = parent.split('/').skip(1).fold(&mut object, |at, name| match name.parse::<usize>() {
-            Ok(index) if at.is_array() => &mut at[index],
-            _ => &mut at[name],
+        let parent = parent.split('/').skip(1).fold(&mut object, |current, name| match name.parse::<usize>() {
+            Ok(index) if current.is_array() => &mut current[index],
+            _ => &mut current[name],
         });
         if value.is_null() {
             parent.as_object_mut().map(|map| map.remove(field));
@@ -62,13 +61,13 @@ pub(crate) fn with(mut object: Value, changes: &[(&str, Value)]) -> Value {
     object
 }
 
-/// The rendered errors.
-pub(crate) fn texts(errors: Vec<crate::status::FieldError>) -> Vec<String> {
+/// Renders errors as strings.
+pub(crate) fn error_strings(errors: Vec<crate::status::FieldError>) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-/// Each error begins as expected, and there is no other.
-pub(crate) fn assert_errors(found: Vec<String>, expected: &[&str], what: &str) {
-    let fits = found.len() == expected.len() && found.iter().zip(expected).all(|(f, e)| f.starts_with(e));
-    assert!(fits, "{what}\nfound {found:#?}\nexpected {expected:#?}");
+/// Asserts that the errors match the expected prefixes one to one.
+pub(crate) fn assert_errors(actual: Vec<String>, expected: &[&str], case: &str) {
+    let matches = actual.len() == expected.len() && actual.iter().zip(expected).all(|(f, e)| f.starts_with(e));
+    assert!(matches, "{case}\nfound {actual:#?}\nexpected {expected:#?}");
 }

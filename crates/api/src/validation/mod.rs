@@ -1,7 +1,7 @@
-//! Every validation rule, all errors collected (spec/jobs.md 2.5, 2.6, 3.4, 9.10; spec/api.md 6.1).
+//! Validates defaulted and prepared objects (spec/jobs.md 2.5, 2.6, 3.4, 9.10; spec/api.md 6.1).
 //!
-//! In: a defaulted and prepared object, on update also the stored one. Out: field errors in a stable order: metadata, spec rules in the
-//! order of the spec, then refusals. Never: a lookup of other objects, a change, a stop at the first error.
+//! All errors are collected, in a stable order: metadata, spec, then unsupported fields. Rules that
+//! depend on other objects are in `admission`.
 
 pub(crate) mod batch;
 pub(crate) mod cluster;
@@ -13,9 +13,9 @@ pub(crate) mod policy;
 pub(crate) mod rbac;
 pub(crate) mod storage;
 
-pub use crate::status::MAXIMUM_REPORTED_ERRORS;
+pub use crate::status::MAX_REPORTED_ERRORS;
 pub use batch::indexes;
-pub use meta::{list_limits::excess, metadata::ANNOTATIONS_BYTES};
+pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};
 
 use crate::{kind::Kind, status::FieldError, supported};
 use cluster::certificate_signing_request;
@@ -23,99 +23,100 @@ use meta::metadata;
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-/// Rules of a new object, and refusals of what this version does not run.
+/// Validates a new object and rejects unsupported fields.
 pub fn create(kind: &Kind, object: &Value) -> Vec<FieldError> {
-    if let Some(excess) = excess(kind, object, None) {
-        return vec![excess];
+    if let Some(error) = check_list_limits(kind, object, None) {
+        return vec![error];
     }
-    let mut errors = rules(kind, object, None);
-    errors.extend(supported::refusals(kind, object));
-    unique(errors)
+    let mut errors = check_api_rules(kind, object, None);
+    errors.extend(supported::check_object(kind, object));
+    dedup_errors(errors)
 }
 
-/// Rules of a changed object. Refusals count only when the spec changed, so that metadata of any stored object can be changed.
+/// Validates an update. Unsupported fields are only rejected if the spec changed, so the metadata
+/// of a stored object stays editable.
 pub fn update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    if let Some(excess) = excess(kind, new, Some(old)) {
-        return vec![excess];
+    if let Some(error) = check_list_limits(kind, new, Some(old)) {
+        return vec![error];
     }
-    let mut errors = rules(kind, new, Some(old));
+    let mut errors = check_api_rules(kind, new, Some(old));
     if new["spec"] != old["spec"] {
-        errors.extend(supported::refusals(kind, new));
+        errors.extend(supported::check_object(kind, new));
     }
-    unique(errors)
+    dedup_errors(errors)
 }
 
-/// The API's own rules without the refusals of this version.
-pub fn rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+/// Applies the Kubernetes validation rules, without checking for unsupported fields.
+pub fn check_api_rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = vec![];
-    metadata::create(kind, new, old, &mut errors);
+    metadata::validate(kind, new, old, &mut errors);
     if let Some(old) = old {
-        metadata::update(kind, new, old, &mut errors);
+        metadata::validate_update(kind, new, old, &mut errors);
     }
     (kind.strategy.validate)(new, old, &mut errors);
-    // What was let in stays: a rule that came later must not keep anybody from taking a finalizer away.
+    // Ignore errors in an unchanged spec, so that a newer rule cannot block removing a finalizer.
     if !errors.is_empty() && old.is_some_and(|old| old["spec"] == new["spec"]) {
         errors.retain(|error| !error.path.starts_with("spec."));
     }
-    unique(errors)
+    dedup_errors(errors)
 }
 
-/// Rules of a write to `/status`.
+/// Validates a write to `/status`.
 pub fn status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, Some(old), &mut errors);
-    metadata::update(kind, new, old, &mut errors);
+    let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
+    metadata::validate(kind, new, Some(old), &mut errors);
+    metadata::validate_update(kind, new, old, &mut errors);
     (kind.strategy.validate_status)(new, old, &mut errors);
-    unique(errors)
+    dedup_errors(errors)
 }
 
-/// Rules of a write to `/finalize` of a Namespace.
+/// Validates a write to a Namespace's `/finalize`.
 pub fn finalize_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, Some(old), &mut errors);
-    metadata::update(kind, new, old, &mut errors);
-    for (at, name) in new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate() {
-        errors.extend(metadata::finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{at}]")));
+    let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
+    metadata::validate(kind, new, Some(old), &mut errors);
+    metadata::validate_update(kind, new, old, &mut errors);
+    for (index, name) in new["spec"]["finalizers"].as_array().into_iter().flatten().enumerate() {
+        errors.extend(metadata::validate_finalizer_name(name.as_str().unwrap_or_default(), &format!("spec.finalizers[{index}]")));
     }
-    unique(errors)
+    dedup_errors(errors)
 }
 
-/// Rules of a write to `/ephemeralcontainers` of a Pod.
+/// Validates a write to a Pod's `/ephemeralcontainers`.
 pub fn ephemeral_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    if let Some(excess) = excess(kind, new, Some(old)) {
-        return vec![excess];
+    if let Some(error) = check_list_limits(kind, new, Some(old)) {
+        return vec![error];
     }
     let mut errors = vec![];
-    metadata::update(kind, new, old, &mut errors);
-    pod::spec(&new["spec"], "spec", &mut errors);
-    pod::ephemeral::update(&new["spec"], &old["spec"], &mut errors);
-    errors.extend(supported::refusals(kind, new));
-    // What was let in before stays.
+    metadata::validate_update(kind, new, old, &mut errors);
+    pod::validate_spec(&new["spec"], "spec", &mut errors);
+    pod::ephemeral::validate_update(&new["spec"], &old["spec"], &mut errors);
+    errors.extend(supported::check_object(kind, new));
+    // Ignore errors in fields that this subresource cannot change.
     errors.retain(|error| error.path.starts_with("spec.ephemeralContainers") || error.path.starts_with("metadata."));
-    unique(errors)
+    dedup_errors(errors)
 }
 
-/// Rules of a write to `/approval` of a CertificateSigningRequest.
+/// Validates a write to a CertificateSigningRequest's `/approval`.
 pub fn approval_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::from_iter(excess(kind, new, Some(old)));
-    metadata::create(kind, new, Some(old), &mut errors);
-    metadata::update(kind, new, old, &mut errors);
-    certificate_signing_request::approval_update(new, old, &mut errors);
-    unique(errors)
+    let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
+    metadata::validate(kind, new, Some(old), &mut errors);
+    metadata::validate_update(kind, new, old, &mut errors);
+    certificate_signing_request::validate_approval(new, old, &mut errors);
+    dedup_errors(errors)
 }
 
-/// Rules of what a Binding adds to its Pod. `pod`: with that.
-pub fn bound(pod: &Value, old: &Value) -> Vec<FieldError> {
+/// Validates a Pod's labels and annotations after those of a Binding have been added.
+pub fn binding_update(pod: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = vec![];
-    pod::annotations::beside(pod, old, &mut errors);
-    metadata::labels_and_annotations(&pod["metadata"], "metadata", &mut errors);
-    unique(errors)
+    pod::annotations::validate_subresource_update(pod, old, &mut errors);
+    metadata::validate_labels_and_annotations(&pod["metadata"], "metadata", &mut errors);
+    dedup_errors(errors)
 }
 
-/// Two rules may find the same fault; it is told once.
-fn unique(errors: Vec<FieldError>) -> Vec<FieldError> {
-    let mut told = BTreeSet::new();
-    errors.into_iter().filter(|error| told.insert(error.to_string())).take(MAXIMUM_REPORTED_ERRORS).collect()
+/// Removes duplicate errors and caps their number.
+fn dedup_errors(errors: Vec<FieldError>) -> Vec<FieldError> {
+    let mut seen = BTreeSet::new();
+    errors.into_iter().filter(|error| seen.insert(error.to_string())).take(MAX_REPORTED_ERRORS).collect()
 }
 
 #[cfg(test)]

@@ -1,24 +1,21 @@
-//! Rules of roles and bindings (`rbac.authorization.k8s.io/v1`).
-//!
-//! In: the object (and the stored one). Out: field errors. Never: whether the writer may hand out what is written (that needs other
-//! objects).
+//! Validates RBAC roles and bindings. The API server checks for privilege escalation separately.
 
 use super::meta::{
-    fields::{list, one_of, present, text},
+    fields::{list, one_of, is_present, text},
     metadata,
 };
 use crate::{kind::Scope, names, status::FieldError};
 use piecework_json::Value;
 
-/// Group of roles, and of subjects that are no ServiceAccounts.
+/// API group of roles and of User and Group subjects.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// A Role or ClusterRole.
-pub fn role(scope: Scope, role: &Value, errors: &mut Vec<FieldError>) {
+/// Validates a Role or ClusterRole.
+pub fn validate_role(scope: Scope, role: &Value, errors: &mut Vec<FieldError>) {
     for (index, rule) in list(role, "rules").iter().enumerate() {
-        policy(rule, scope == Scope::Namespaced, &format!("rules[{index}]"), errors);
+        validate_rule(rule, scope == Scope::Namespaced, &format!("rules[{index}]"), errors);
     }
-    if present(role, "aggregationRule") {
+    if is_present(role, "aggregationRule") {
         let selectors = list(&role["aggregationRule"], "clusterRoleSelectors");
         if selectors.is_empty() {
             errors.push(FieldError::required(
@@ -27,12 +24,12 @@ pub fn role(scope: Scope, role: &Value, errors: &mut Vec<FieldError>) {
             ));
         }
         for (index, selector) in selectors.iter().enumerate() {
-            metadata::selector(selector, &format!("aggregationRule.clusterRoleSelectors[{index}]"), errors);
+            metadata::validate_selector(selector, &format!("aggregationRule.clusterRoleSelectors[{index}]"), errors);
         }
     }
 }
 
-fn policy(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_rule(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
     if list(rule, "verbs").is_empty() {
         errors.push(FieldError::required(format!("{path}.verbs"), "verbs must contain at least one value"));
     }
@@ -41,8 +38,8 @@ fn policy(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldErro
     if !urls.is_empty() {
         let urls = rule["nonResourceURLs"].clone();
         if namespaced {
-            let why = "namespaced rules cannot apply to non-resource URLs";
-            errors.push(FieldError::invalid(format!("{path}.nonResourceURLs"), urls.clone(), why));
+            let message = "namespaced rules cannot apply to non-resource URLs";
+            errors.push(FieldError::invalid(format!("{path}.nonResourceURLs"), urls.clone(), message));
         }
         if !(groups.is_empty() && resources.is_empty() && names.is_empty()) {
             errors.push(FieldError::invalid(
@@ -61,8 +58,8 @@ fn policy(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldErro
     }
 }
 
-/// A RoleBinding or ClusterRoleBinding.
-pub fn binding(scope: Scope, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a RoleBinding or ClusterRoleBinding.
+pub fn validate_binding(scope: Scope, new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let reference = &new["roleRef"];
     if text(reference, "apiGroup") != GROUP {
         errors.push(FieldError::not_supported("roleRef.apiGroup", text(reference, "apiGroup"), &[GROUP]));
@@ -74,17 +71,17 @@ pub fn binding(scope: Scope, new: &Value, old: Option<&Value>, errors: &mut Vec<
     }
     match text(reference, "name") {
         "" => errors.push(FieldError::required("roleRef.name", "")),
-        name => errors.extend(names::path_segment(name).into_iter().map(|why| FieldError::invalid("roleRef.name", name, why))),
+        name => errors.extend(names::path_segment(name).into_iter().map(|message| FieldError::invalid("roleRef.name", name, message))),
     }
     for (index, subject) in list(new, "subjects").iter().enumerate() {
-        self::subject(subject, scope == Scope::Namespaced, &format!("subjects[{index}]"), errors);
+        self::validate_subject(subject, scope == Scope::Namespaced, &format!("subjects[{index}]"), errors);
     }
     if old.is_some_and(|old| old["roleRef"] != *reference) {
         errors.push(FieldError::invalid("roleRef", reference.clone(), "cannot change roleRef"));
     }
 }
 
-fn subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
     let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
     if name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -92,7 +89,7 @@ fn subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Vec<Field
     match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
-                errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid(format!("{path}.name"), name, why)));
+                errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
             }
             if !group.is_empty() {
                 errors.push(FieldError::not_supported(format!("{path}.apiGroup"), group, &[""]));
@@ -132,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_roles() {
+    fn validates_roles() {
         let cases = [
             ("Role", json!({}), ""),
             ("Role", json!({"rules": [{"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]}]}), ""),
@@ -154,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_bindings() {
+    fn validates_bindings() {
         let cluster = || json!({"kind": "ClusterRole", "name": "view"});
         let cases = [
             ("RoleBinding", json!({"roleRef": cluster(), "subjects": [{"kind": "User", "name": "bob"}]}), ""),
@@ -177,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn the_role_of_a_binding_stays() {
+    fn role_ref_is_immutable() {
         let kind = kinds::by_kind("rbac.authorization.k8s.io/v1", "ClusterRoleBinding").unwrap();
-        let of = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": role, "apiGroup": GROUP}});
+        let binding_to = |role: &str| json!({"metadata": {"name": "b"}, "roleRef": {"kind": "ClusterRole", "name": role, "apiGroup": GROUP}});
         let mut errors = vec![];
-        binding(kind.scope, &of("b"), Some(&of("a")), &mut errors);
+        validate_binding(kind.scope, &binding_to("b"), Some(&binding_to("a")), &mut errors);
         assert_eq!(errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>(), ["roleRef"]);
     }
 }

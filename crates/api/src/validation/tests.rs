@@ -1,17 +1,17 @@
-//! Cases of metadata and of the smaller kinds. In: nothing. Never: anything but assertions.
+//! Tests for the validation of metadata and the simpler kinds.
 #![allow(clippy::unwrap_used)]
 
 use super::{
     create,
-    fixtures::{assert_errors, prepared, texts, with},
-    rules, update,
+    fixtures::{assert_errors, prepare, error_strings, with},
+    check_api_rules, update,
 };
 use crate::kinds::{by_kind, kinds};
 use piecework_json::{Value, json};
 use proptest::prelude::*;
 
 fn config_map() -> Value {
-    prepared("v1", "ConfigMap", json!({"metadata": {"name": "c", "namespace": "default", "uid": "U"}, "data": {"a": "1"}}))
+    prepare("v1", "ConfigMap", json!({"metadata": {"name": "c", "namespace": "default", "uid": "U"}, "data": {"a": "1"}}))
 }
 
 #[test]
@@ -62,13 +62,13 @@ fn metadata_on_create() {
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
         let object = with(config_map(), &[(pointer, value)]);
-        let (created, updated) = (texts(create(kind, &object)), texts(update(kind, &object, &config_map())));
-        assert!(created.iter().all(|error| updated.contains(error)), "an update gets past a rule of {pointer}: {updated:?}");
+        let (created, updated) = (error_strings(create(kind, &object)), error_strings(update(kind, &object, &config_map())));
+        assert!(created.iter().all(|error| updated.contains(error)), "update skipped a create rule for {pointer}: {updated:?}");
         assert_errors(created, &expected, pointer);
     }
     let namespace = by_kind("v1", "Namespace").unwrap();
-    let object = prepared("v1", "Namespace", json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}));
-    assert_errors(texts(create(namespace, &object)), &["metadata.name: Invalid", "metadata.namespace: Forbidden"], "namespace");
+    let object = prepare("v1", "Namespace", json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}));
+    assert_errors(error_strings(create(namespace, &object)), &["metadata.name: Invalid", "metadata.namespace: Forbidden"], "namespace");
 }
 
 #[test]
@@ -81,18 +81,18 @@ fn metadata_on_update() {
         ("creationTimestamp", json!("2020-01-01T00:00:00Z")),
         ("deletionTimestamp", json!("2020-01-01T00:00:00Z")),
     ] {
-        let found = texts(update(kind, &with(config_map(), &[(&format!("/metadata/{field}"), value.clone())]), &config_map()));
-        assert_errors(found, &[&format!("metadata.{field}: Invalid value: {value}: field is immutable")], field);
+        let actual = error_strings(update(kind, &with(config_map(), &[(&format!("/metadata/{field}"), value.clone())]), &config_map()));
+        assert_errors(actual, &[&format!("metadata.{field}: Invalid value: {value}: field is immutable")], field);
     }
     let deleting = with(
         config_map(),
         &[("/metadata/deletionTimestamp", json!("2026-11-23T17:00:00Z")), ("/metadata/finalizers", json!(["a.io/b", "a.io/c"]))],
     );
     let fewer = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
-    assert_errors(texts(update(kind, &fewer, &deleting)), &[], "removing one");
+    assert_errors(error_strings(update(kind, &fewer, &deleting)), &[], "removing one");
     let more = with(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
     assert_errors(
-        texts(update(kind, &more, &deleting)),
+        error_strings(update(kind, &more, &deleting)),
         &[
             "metadata.finalizers: Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{\"a.io/d\"}",
         ],
@@ -103,9 +103,9 @@ fn metadata_on_update() {
 #[test]
 fn config_maps_and_secrets() {
     let secret = |object: Value| {
-        let mut whole = json!({"metadata": {"name": "s", "namespace": "default", "uid": "U"}});
-        whole.as_object_mut().unwrap().extend(object.as_object().unwrap().clone());
-        prepared("v1", "Secret", whole)
+        let mut base = json!({"metadata": {"name": "s", "namespace": "default", "uid": "U"}});
+        base.as_object_mut().unwrap().extend(object.as_object().unwrap().clone());
+        prepare("v1", "Secret", base)
     };
     let rows: Vec<(&str, Value, Vec<&str>)> = vec![
         ("ConfigMap", with(config_map(), &[("/data", json!({"a/b": "", "..": ""}))]), vec!["data[..]: Invalid", "data[a/b]: Invalid"]),
@@ -122,7 +122,7 @@ fn config_maps_and_secrets() {
         ),
         (
             "PodTemplate",
-            prepared(
+            prepare(
                 "v1",
                 "PodTemplate",
                 json!({"metadata": {"name": "t", "namespace": "n", "uid": "U"}, "template": {"spec": {"containers": [{"name": "c"}]}}}),
@@ -142,20 +142,20 @@ fn config_maps_and_secrets() {
         ),
     ];
     for (kind, object, expected) in rows {
-        assert_errors(texts(create(by_kind("v1", kind).unwrap(), &object)), &expected, kind);
+        assert_errors(error_strings(create(by_kind("v1", kind).unwrap(), &object)), &expected, kind);
     }
     let old = secret(json!({"data": {"a": "eA=="}}));
     let new = with(old.clone(), &[("/type", json!("x"))]);
-    assert_errors(texts(update(by_kind("v1", "Secret").unwrap(), &new, &old)), &["type: Invalid value: \"x\": field is immutable"], "type");
+    assert_errors(error_strings(update(by_kind("v1", "Secret").unwrap(), &new, &old)), &["type: Invalid value: \"x\": field is immutable"], "type");
     let frozen = with(config_map(), &[("/immutable", json!(true))]);
     let changed = with(frozen.clone(), &[("/immutable", json!(null)), ("/data", json!({}))]);
     let expected = ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
-    assert_errors(texts(update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)), &expected, "immutable");
+    assert_errors(error_strings(update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)), &expected, "immutable");
 }
 
 #[test]
 fn small_kinds() {
-    let event = |namespace: &str, about: &str| json!({"metadata": {"name": "e", "namespace": namespace}, "involvedObject": {"kind": "X", "namespace": about}});
+    let event = |namespace: &str, object_namespace: &str| json!({"metadata": {"name": "e", "namespace": namespace}, "involvedObject": {"kind": "X", "namespace": object_namespace}});
     let lease = |spec: Value| json!({"metadata": {"name": "l", "namespace": "n", "resourceVersion": "1"}, "spec": spec});
     let node = |spec: Value, status: Value| json!({"metadata": {"name": "n"}, "spec": spec, "status": status});
     let rows: Vec<(&str, &str, Value, Vec<&str>)> = vec![
@@ -237,19 +237,19 @@ fn small_kinds() {
         ("v1", "ServiceAccount", json!({"metadata": {"name": "default", "namespace": "n"}}), vec![]),
     ];
     for (api_version, kind, object, expected) in rows {
-        assert_errors(texts(create(by_kind(api_version, kind).unwrap(), &object)), &expected, kind);
+        assert_errors(error_strings(create(by_kind(api_version, kind).unwrap(), &object)), &expected, kind);
     }
     let lease_kind = by_kind("coordination.k8s.io/v1", "Lease").unwrap();
     let without_version = json!({"metadata": {"name": "l", "namespace": "n"}});
     assert_errors(
-        texts(update(lease_kind, &without_version, &without_version)),
+        error_strings(update(lease_kind, &without_version, &without_version)),
         &["metadata.resourceVersion: Invalid value: 0x0: must be specified for an update"],
         "lease",
     );
 }
 
 #[test]
-fn what_changes_of_claims_and_nodes() {
+fn validates_claim_and_node_updates() {
     let claim = |amount: &str, phase: &str| {
         json!({"metadata": {"name": "c", "namespace": "n"}, "status": {"phase": phase, "capacity": {"storage": "2Gi"}},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": amount}}}})
@@ -278,12 +278,12 @@ fn what_changes_of_claims_and_nodes() {
         ),
     ];
     for (kind, old, new, expected) in rows {
-        assert_errors(texts(update(by_kind("v1", kind).unwrap(), &new, &old)), &expected, kind);
+        assert_errors(error_strings(update(by_kind("v1", kind).unwrap(), &new, &old)), &expected, kind);
     }
 }
 
 proptest! {
-    /// Whatever stands in a field, rules report and never panic.
+    /// Validation never panics, whatever a field contains.
     #[test]
     fn never_panics(pointer in prop::sample::select(vec!["/spec", "/metadata", "/status", "/spec/template", "/spec/containers", "/spec/selector", "/data", "/spec/volumes"]),
                     value in prop::sample::select(vec![json!(null), json!(0), json!(""), json!([]), json!({}), json!([{}]), json!([null, 1]), json!({"a": null})])) {
@@ -301,7 +301,7 @@ proptest! {
                 crate::strategy::prepare_status_update(kind, &mut updated, &object);
                 crate::strategy::prepare_finalize(kind, &mut updated, &base);
                 crate::table::row(kind, &object, "2026-11-23T17:00:00Z".parse().unwrap());
-                rules(kind, &object, None);
+                check_api_rules(kind, &object, None);
             }
         }
     }

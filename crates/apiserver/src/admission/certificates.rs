@@ -1,8 +1,8 @@
-//! Certificate requests carry the name of who sent them, and only those may approve and sign who may do so for the signer (upstream's
-//! plug-ins CertificateApproval, CertificateSigning and CertificateSubjectRestriction).
+//! CertificateSigningRequest admission: records the requester and authorizes approval and signing
+//! per signer.
 //!
-//! In: a request on its way into the store, who writes it, which part. Out: the request with its author, or 403. Never: a decision about
-//! the certificate itself (that is the controllers' business, or a person's).
+//! Equivalent to upstream's `CertificateApproval`, `CertificateSigning` and
+//! `CertificateSubjectRestriction` plugins.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::{
@@ -14,16 +14,16 @@ use piecework_json::{Value, json};
 use super::{Admission, Review};
 use crate::{
     authz::{self, Attributes, ResourceAttributes},
-    error::Outcome,
-    identity::{ALL_POWERFUL, Identity, node_name},
+    error::ApiResult,
+    identity::{MASTERS_GROUP, Identity, node_name},
     request::subresource::Part,
     strategy::Plugin,
 };
 
 pub(crate) const GROUP: &str = "certificates.k8s.io";
 
-/// Who asks is who sent it, whatever the body says.
-pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
+/// Overwrites the requester fields with the authenticated identity.
+pub(super) fn record_requester(review: &Review<'_>, object: &mut Value) {
     if !object["spec"].is_object() {
         return;
     }
@@ -31,39 +31,43 @@ pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
     for field in ["username", "uid", "groups", "extra"] {
         spec.remove(field);
     }
-    let by = review.by;
-    spec.insert("username", json!(by.user));
-    if !by.uid.is_empty() {
-        spec.insert("uid", json!(by.uid));
+    let requester = review.requester;
+    spec.insert("username", json!(requester.user));
+    if !requester.uid.is_empty() {
+        spec.insert("uid", json!(requester.uid));
     }
-    spec.insert("groups", json!(by.groups));
-    if !by.extra.is_empty() {
-        spec.insert("extra", json!(by.extra));
+    spec.insert("groups", json!(requester.groups));
+    if !requester.extra.is_empty() {
+        spec.insert("extra", json!(requester.extra));
     }
 }
 
-/// Of new requests: nobody asks to become all-powerful, and no node to become another.
-pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
+/// Rejects new requests for `system:masters`, and requests by a node for another identity.
+pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
     if review.old.is_some() {
         return Ok(());
     }
     let pem = object["spec"]["request"].as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default();
-    // What does not parse was refused before.
+    // Validation has already rejected malformed requests.
     let Ok(Request { names, .. }) = Request::parse(&String::from_utf8_lossy(&pem)) else { return Ok(()) };
-    let why = match object["spec"]["signerName"].as_str().unwrap_or_default() {
-        API_CLIENT if names.groups.iter().any(|group| group == ALL_POWERFUL) => {
-            format!("use of {API_CLIENT} signer with {ALL_POWERFUL} group is not allowed")
+    let message = match object["spec"]["signerName"].as_str().unwrap_or_default() {
+        API_CLIENT if names.groups.iter().any(|group| group == MASTERS_GROUP) => {
+            format!("use of {API_CLIENT} signer with {MASTERS_GROUP} group is not allowed")
         }
-        NODE_CLIENT | NODE_SERVING if node_name(review.by).is_some() && names.user != review.by.user => {
-            format!("can only create a node CSR with CN={}", review.by.user)
+        NODE_CLIENT | NODE_SERVING if node_name(review.requester).is_some() && names.user != review.requester.user => {
+            format!("can only create a node CSR with CN={}", review.requester.user)
         }
         _ => return Ok(()),
     };
-    Err(Status::forbidden(review.kind, review.asked, &why).into())
+    Err(Status::forbidden(review.kind, review.display_name, &message).into())
 }
 
-/// Of changes: approval and signature need a right of their own, by signer.
-pub(crate) async fn check_part(review: &Review<'_>, part: Part, new: &Value) -> Outcome<()> {
+/// Authorizes approving or signing a request for its signer.
+///
+/// # Errors
+///
+/// Returns 403 if the user lacks the `approve` or `sign` permission.
+pub(crate) async fn check_subresource(review: &Review<'_>, part: Part, new: &Value) -> ApiResult<()> {
     let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::CertificateRequest)) else { return Ok(()) };
     let verb = match part {
         Part::Approval => "approve",
@@ -71,25 +75,25 @@ pub(crate) async fn check_part(review: &Review<'_>, part: Part, new: &Value) -> 
         _ => return Ok(()),
     };
     let signer = old["spec"]["signerName"].as_str().unwrap_or_default();
-    if may(review.admission, review.by, verb, signer).await? {
+    if is_authorized(review.admission, review.requester, verb, signer).await? {
         return Ok(());
     }
-    let why = format!("user not permitted to {verb} requests with signerName {signer:?}");
-    Err(Status::forbidden(review.kind, review.asked, &why).into())
+    let message = format!("user not permitted to {verb} requests with signerName {signer:?}");
+    Err(Status::forbidden(review.kind, review.display_name, &message).into())
 }
 
-/// For the signer itself, or for all of its domain.
-async fn may(admission: &Admission, by: &Identity, verb: &str, signer: &str) -> Outcome<bool> {
+/// Returns true if the verb is allowed on the signer or on its domain wildcard.
+async fn is_authorized(admission: &Admission, requester: &Identity, verb: &str, signer: &str) -> ApiResult<bool> {
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(signer.to_owned()), domain].into_iter().flatten() {
-        let asked = ResourceAttributes {
+        let attributes = ResourceAttributes {
             verb: verb.to_owned(),
             group: GROUP.to_owned(),
             resource: "signers".to_owned(),
             name,
             ..ResourceAttributes::default()
         };
-        if authz::allowed(&admission.authorizer, by, &Attributes::Resource(asked)).await?.is_some() {
+        if authz::check_access(&admission.authorizer, requester, &Attributes::Resource(attributes)).await?.is_some() {
             return Ok(true);
         }
     }

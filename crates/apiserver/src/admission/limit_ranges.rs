@@ -1,7 +1,5 @@
-//! LimitRanges of the namespace.
-//!
-//! In: a new Pod or claim. Out: default requests and limits of containers; 403 for amounts outside the ranges. Never: a look at an object
-//! that is only updated.
+//! Applies a namespace's LimitRange defaults and constraints to new Pods and claims. Updates are
+//! not checked.
 
 use std::sync::Arc;
 
@@ -10,28 +8,28 @@ use piecework_json::Value;
 
 use super::Review;
 use crate::{
-    error::Outcome,
-    storage::{cache::Decoded, lookup},
+    error::ApiResult,
+    storage::{cache::DecodedObject, lookup},
 };
 
-async fn ranges(review: &Review<'_>) -> Outcome<Vec<Arc<Decoded>>> {
-    lookup::all(&review.admission.storage, "v1", "LimitRange", review.namespace).await
+async fn list_ranges(review: &Review<'_>) -> ApiResult<Vec<Arc<DecodedObject>>> {
+    lookup::list_objects(&review.admission.storage, "v1", "LimitRange", review.namespace).await
 }
 
-pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    let ranges = ranges(review).await?;
-    limit_range::complete(&ranges.iter().map(|range| &range.object).collect::<Vec<_>>(), object);
+pub(super) async fn apply_defaults(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+    let ranges = list_ranges(review).await?;
+    limit_range::apply_defaults(&ranges.iter().map(|range| &range.object).collect::<Vec<_>>(), object);
     Ok(())
 }
 
-pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    let ranges = ranges(review).await?;
+pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+    let ranges = list_ranges(review).await?;
     let ranges: Vec<&Value> = ranges.iter().map(|range| &range.object).collect();
-    let found = limit_range::violations(&ranges, review.kind, object);
-    let why = match &found[..] {
+    let violations = limit_range::violations(&ranges, review.kind, object);
+    let message = match &violations[..] {
         [] => return Ok(()),
         [one] => one.clone(),
         many => format!("[{}]", many.join(", ")),
     };
-    Err(Status::forbidden(review.kind, review.asked, &why).into())
+    Err(Status::forbidden(review.kind, review.display_name, &message).into())
 }

@@ -1,10 +1,9 @@
-//! Rules about a write that need other objects or the writer (upstream's admission plug-ins).
+//! Admission plugins: rules that depend on other objects or on the requester.
 //!
-//! In: the object on its way into the store, who writes it, the object it replaces. Out: the object completed, or a refusal. Never: a rule
-//! about the object alone (that is `api::validation`); a change after validation, but for what a changed Service is allocated. One ordered
-//! list: `decide` (before the strategy gives its own defaults), `complete`, validation, `check`, and last `quota::charge`, inside the retry
-//! loop of the write, because what it charges is committed in the same transaction as the object. Decisions are pure functions of
-//! `piecework_api::admission`.
+//! A create runs `mutate_early`, the kind's strategy, `mutate`, validation, `check` and finally
+//! quota charging. Quota is charged inside the write's retry loop, because it commits in the same
+//! transaction as the object. The only change after validation is allocation for an updated
+//! Service. The pure rules are in `piecework_api::admission`.
 
 pub(crate) mod certificates;
 mod cluster_ips;
@@ -31,12 +30,12 @@ use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
 
-use self::quota_queue::Turns;
+use self::quota_queue::QuotaLocks;
 use crate::{
     authn::Authenticator,
     authz::{self, Authorizer, nodes},
     cluster_info::ClusterInfo,
-    error::Outcome,
+    error::ApiResult,
     identity::Identity,
     random::Identifiers,
     storage::Storage,
@@ -54,7 +53,7 @@ pub(crate) struct Admission {
     cluster: Arc<ClusterInfo>,
     /// Overrides the default tolerations of new Pods.
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
-    quota_turns: Turns,
+    quota_queue: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports and Pod CIDRs.
     allocation_lock: tokio::sync::Mutex<()>,
 }
@@ -74,21 +73,22 @@ impl Admission {
             identifiers,
             cluster,
             tolerations: OnceLock::new(),
-            quota_turns: Turns::default(),
+            quota_queue: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
     }
 }
 
-/// One write.
+/// The context of a write under admission.
 pub(crate) struct Review<'a> {
     pub(crate) admission: &'a Admission,
-    pub(crate) by: &'a Identity,
+    pub(crate) requester: &'a Identity,
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
-    /// The name that was asked for, for messages: `job-` for a generated one, so that the Events of many tries are one.
-    pub(crate) asked: &'a str,
-    /// None for a new object.
+    /// The name used in messages. For generated names this is the prefix, so that Events from
+    /// repeated attempts are aggregated.
+    pub(crate) display_name: &'a str,
+    /// The stored object, or `None` on create.
     pub(crate) old: Option<&'a Value>,
     pub(crate) dry_run: bool,
 }
@@ -99,57 +99,70 @@ impl Review<'_> {
     }
 }
 
-/// Key whose revision changes with every choice of an address, a node port or a node's network: of two servers on one store that choose at
-/// the same time, one chooses again. (Services were the first to need it, and servers of different versions must agree on it.)
-pub(crate) const TURN: &str = "/turns/services";
+/// Store key written by every allocation of a cluster IP, node port or Pod CIDR. If two servers
+/// allocate concurrently, one conflicts and retries. All server versions must use the same key.
+pub(crate) const ALLOCATION_KEY: &str = "/turns/services";
 
-/// Held until the object is stored, by writes that choose something that must be unique: creations from `decide` on.
-pub(crate) struct Turn<'a> {
-    /// Committed with the object; it fails when another server had its turn meanwhile.
+/// Holds the allocation lock until the object is stored. Creates acquire it before `mutate_early`.
+pub(crate) struct AllocationGuard<'a> {
+    /// Committed with the object. Fails if another server allocated in the meantime.
     pub(crate) op: Op,
     _guard: MutexGuard<'a, ()>,
 }
 
-/// None for a write that takes nothing unique. `old`: None for a new object.
-pub(crate) async fn turn<'a>(admission: &'a Admission, kind: &Kind, object: &Value, old: Option<&Value>) -> Outcome<Option<Turn<'a>>> {
-    let chooses = KindStrategy::for_kind(kind).admission.iter().any(|plugin| match plugin {
-        Plugin::ClusterIp => cluster_ips::asks(old),
-        Plugin::NodePort => node_port::asks(object, old),
-        Plugin::PodCidr => pod_cidrs::asks(object, old),
+/// Acquires the allocation lock, or returns `None` if the write allocates nothing. `old` is `None`
+/// on create.
+///
+/// # Errors
+///
+/// Fails if the allocation key cannot be read from the store.
+pub(crate) async fn lock_allocations<'a>(admission: &'a Admission, kind: &Kind, object: &Value, old: Option<&Value>) -> ApiResult<Option<AllocationGuard<'a>>> {
+    let allocates = KindStrategy::for_kind(kind).admission.iter().any(|plugin| match plugin {
+        Plugin::ClusterIp => cluster_ips::may_allocate(old),
+        Plugin::NodePort => node_port::needs_allocation(object, old),
+        Plugin::PodCidr => pod_cidrs::assigns_cidr(object, old),
         _ => false,
     });
-    if !chooses {
+    if !allocates {
         return Ok(None);
     }
     let guard = admission.allocation_lock.lock().await;
-    let (last, _) = admission.storage.store.get(TURN).await?;
+    let (last, _) = admission.storage.store.get(ALLOCATION_KEY).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
-    let op = Op::Put { key: TURN.into(), expect, value: admission.identifiers.uid().into() };
-    Ok(Some(Turn { op, _guard: guard }))
+    let op = Op::Put { key: ALLOCATION_KEY.into(), expect, value: admission.identifiers.uid().into() };
+    Ok(Some(AllocationGuard { op, _guard: guard }))
 }
 
-/// On a new object that has its defaults: what the strategy would otherwise fill in, or derives something from.
-pub(crate) async fn decide(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
+/// Runs the plugins that must precede the strategy on a new, defaulted object, then allocates.
+///
+/// # Errors
+///
+/// Fails if a lookup fails or a plugin rejects the object.
+pub(crate) async fn mutate_early(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
-            Plugin::Priority => priorities::complete(review, object).await?,
-            Plugin::LimitRangeDefaults => limit_ranges::complete(review, object).await?,
-            Plugin::VolumeClaim => persistent_volumes::complete_claim(review, object).await?,
+            Plugin::Priority => priorities::mutate(review, object).await?,
+            Plugin::LimitRangeDefaults => limit_ranges::apply_defaults(review, object).await?,
+            Plugin::VolumeClaim => persistent_volumes::mutate_claim(review, object).await?,
             Plugin::VolumeProtection => persistent_volumes::protect_volume(object),
-            Plugin::CertificateRequest => certificates::complete(review, object),
-            Plugin::DefaultTolerations => tolerations::complete(review, object),
+            Plugin::CertificateRequest => certificates::record_requester(review, object),
+            Plugin::DefaultTolerations => tolerations::mutate(review, object),
             _ => {}
         }
     }
     allocate(review, object).await
 }
 
-/// With its turn: what a new object must have for itself alone, or a changed one did not need before.
-pub(crate) async fn allocate(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
+/// Allocates cluster IPs and node ports. The caller must hold the allocation lock.
+///
+/// # Errors
+///
+/// Fails if a lookup fails, a requested value is unavailable or the range is full.
+pub(crate) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
-            Plugin::ClusterIp => cluster_ips::complete(review, object).await?,
-            Plugin::NodePort => node_ports::complete(review, object).await?,
+            Plugin::ClusterIp => cluster_ips::allocate(review, object).await?,
+            Plugin::NodePort => node_ports::allocate(review, object).await?,
             _ => {}
         }
     }
@@ -165,16 +178,20 @@ pub(crate) enum NamespaceDefaults {
     Missing,
 }
 
-/// Before validation, of new objects: fills in what other objects decide.
-pub(crate) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<NamespaceDefaults> {
+/// Fills in the fields of a new object that come from other objects. Runs before validation.
+///
+/// # Errors
+///
+/// Fails if a lookup fails or a plugin rejects the object.
+pub(crate) async fn mutate(review: &Review<'_>, object: &mut Value) -> ApiResult<NamespaceDefaults> {
     let mut namespace_defaults = NamespaceDefaults::Sufficient;
     for plugin in review.plugins() {
         match plugin {
-            Plugin::ServiceAccount => namespace_defaults = service_account::complete(review, object).await?,
-            Plugin::TokenSecret => token_secret::complete(review, object).await?,
+            Plugin::ServiceAccount => namespace_defaults = service_account::mutate(review, object).await?,
+            Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
                 let labels =
-                    topology_labels::of(&review.admission.storage, object["spec"]["nodeName"].as_str().unwrap_or_default()).await?;
+                    topology_labels::for_node(&review.admission.storage, object["spec"]["nodeName"].as_str().unwrap_or_default()).await?;
                 topology_labels::copy(&labels, object);
             }
             _ => {}
@@ -184,20 +201,24 @@ pub(crate) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome
     Ok(namespace_defaults)
 }
 
-/// After validation, of new and changed objects. Out: warnings.
-pub(crate) async fn check(review: &Review<'_>, object: &Value) -> Outcome<Vec<String>> {
+/// Runs the validating plugins on a new or updated object and returns warnings.
+///
+/// # Errors
+///
+/// Fails if a lookup fails or a plugin denies the write.
+pub(crate) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<String>> {
     for plugin in review.plugins() {
         match plugin {
             Plugin::LimitRanger if review.old.is_none() => limit_ranges::check(review, object).await?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object)?,
-            Plugin::SingleDefaultPriority => priorities::one_default(review, object).await?,
+            Plugin::SingleDefaultPriority => priorities::check_single_default(review, object).await?,
             Plugin::CertificateRequest => certificates::check(review, object)?,
             Plugin::PodCidr => pod_cidrs::check(review, object).await?,
             _ => {}
         }
     }
-    nodes::check_write(review.by, review.kind, review.old, object)?;
-    authz::check_escalation(&review.admission.authorizer, review.by, review.kind, review.old, object).await?;
+    nodes::check_write(review.requester, review.kind, review.old, object)?;
+    authz::check_escalation(&review.admission.authorizer, review.requester, review.kind, review.old, object).await?;
     pod_security::check(review, object).await
 }

@@ -8,22 +8,27 @@ use piecework_api::{
 use piecework_store::{Expect, Op};
 
 use crate::{
-    error::Outcome,
+    error::ApiResult,
     storage::{Storage, keys, lookup},
 };
 
+/// Returns the Namespace kind.
 pub(crate) fn kind() -> Option<&'static Kind> {
     kinds::by_kind("v1", "Namespace")
 }
 
-/// 404 when the namespace is missing, 403 when it is being deleted. Out: the condition that this still holds. Committed with the new
-/// object, it keeps that from arriving after the namespace was emptied.
-pub(crate) async fn accepts_new(storage: &Storage, kind: &Kind, name: &str, namespace: &str) -> Outcome<Op> {
+/// Checks that the namespace accepts new objects. Returns a precondition to commit with the object,
+/// so that it cannot be created after the namespace is emptied.
+///
+/// # Errors
+///
+/// Returns 404 if the namespace is missing and 403 if it is terminating.
+pub(crate) async fn check_active(storage: &Storage, kind: &Kind, name: &str, namespace: &str) -> ApiResult<Op> {
     let namespaces = self::kind().expect("namespaces are served");
-    let found = lookup::stored(storage, namespaces, None, namespace).await?;
-    if meta::deleting(&found.object) || found.object["status"]["phase"] == "Terminating" {
+    let stored = lookup::get_object(storage, namespaces, None, namespace).await?;
+    if meta::is_deleting(&stored.object) || stored.object["status"]["phase"] == "Terminating" {
         return Err(Status::namespace_terminating(kind, name, namespace).into());
     }
-    let revision = meta::resource_version(&found.object).parse().map_err(|_| Status::internal("a stored namespace without a version"))?;
+    let revision = meta::resource_version(&stored.object).parse().map_err(|_| Status::internal("stored namespace has no valid resourceVersion"))?;
     Ok(Op::Check { key: keys::object(namespaces, None, namespace).into(), expect: Expect::Revision(revision) })
 }

@@ -1,29 +1,29 @@
-//! The node ports of Services.
+//! Allocates node ports to Services.
 //!
-//! In: a new or changed Service. Out: the Service with a number for each port, or 422. Never: one number for two Services: who chooses or
-//! names one has its turn until the object is stored, as for addresses.
+//! The allocation lock is held until the object is stored, so no two Services get the same port.
 
 use piecework_api::{meta, node_port, status::Status};
 use piecework_json::Value;
 
 use super::Review;
-use crate::{error::Outcome, storage::lookup};
+use crate::{error::ApiResult, storage::lookup};
 
-/// On a new or changed Service, whose write has its turn already.
-pub(super) async fn complete(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    if !node_port::asks(object, review.old) {
+/// Validates and allocates a Service's node ports. The caller must hold the allocation lock.
+pub(super) async fn allocate(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+    if !node_port::needs_allocation(object, review.old) {
         return Ok(());
     }
-    let services = lookup::all(&review.admission.storage, "v1", "Service", None).await?;
-    let place = |service: &Value| (meta::namespace(service).to_owned(), meta::name(service).to_owned());
-    // One of the same name is this one as it was, or the reason why there will be no second.
-    let own = place(object);
-    let used = node_port::in_use(services.iter().map(|service| &service.object).filter(|service| place(service) != own));
-    if let Some(error) = node_port::refusal(object, &used) {
-        return Err(Status::invalid(review.kind, review.asked, vec![error]).into());
+    let services = lookup::list_objects(&review.admission.storage, "v1", "Service", None).await?;
+    let key_of = |service: &Value| (meta::namespace(service).to_owned(), meta::name(service).to_owned());
+    // Skip the Service with the same name: it is either the old version, or the create will fail as
+    // a duplicate.
+    let own_key = key_of(object);
+    let used = node_port::in_use(services.iter().map(|service| &service.object).filter(|service| key_of(service) != own_key));
+    if let Some(error) = node_port::validate_requested(object, &used) {
+        return Err(Status::invalid(review.kind, review.display_name, vec![error]).into());
     }
     let random = review.admission.identifiers.between(0, u64::from(u32::MAX));
-    if !node_port::choose(object, used, u32::try_from(random).unwrap_or_default()) {
+    if !node_port::allocate(object, used, u32::try_from(random).unwrap_or_default()) {
         return Err(Status::internal("failed to allocate a nodePort: range is full").into());
     }
     Ok(())

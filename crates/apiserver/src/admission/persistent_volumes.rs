@@ -1,38 +1,38 @@
-//! Claims and volumes.
+//! Admission for PersistentVolumeClaims and PersistentVolumes.
 //!
-//! In: a new claim or volume; a claim that is to grow. Out: the claim with the default class, and both with the finalizer that keeps them
-//! while they are in use; 403 for the growth, because no class here provides it. Never: a choice of a volume.
+//! Assigns the default storage class and adds the protection finalizers. Expanding a claim is
+//! denied because no class supports it.
 
 use piecework_api::{
-    admission::storage_class::{self, requested},
+    admission::storage_class::{self, requested_storage},
     status::Status,
 };
 use piecework_json::Value;
 
 use super::Review;
-use crate::{error::Outcome, storage::lookup};
+use crate::{error::ApiResult, storage::lookup};
 
-/// Upstream's names.
+/// Upstream's finalizer that protects a claim while it is in use.
 const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
-pub(super) async fn complete_claim(review: &Review<'_>, object: &mut Value) -> Outcome<()> {
-    let classes = lookup::all(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None).await?;
+pub(super) async fn mutate_claim(review: &Review<'_>, object: &mut Value) -> ApiResult<()> {
+    let classes = lookup::list_objects(&review.admission.storage, "storage.k8s.io/v1", "StorageClass", None).await?;
     let classes: Vec<&Value> = classes.iter().map(|class| &class.object).collect();
-    storage_class::complete(&classes, object);
-    storage_class::protect(object, CLAIM_PROTECTION);
+    storage_class::apply_default(&classes, object);
+    storage_class::add_finalizer(object, CLAIM_PROTECTION);
     Ok(())
 }
 
 pub(super) fn protect_volume(object: &mut Value) {
-    storage_class::protect(object, VOLUME_PROTECTION);
+    storage_class::add_finalizer(object, VOLUME_PROTECTION);
 }
 
-pub(super) fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
-    let grows = review.old.is_some_and(|old| requested(object) > requested(old));
+pub(super) fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
+    let grows = review.old.is_some_and(|old| requested_storage(object) > requested_storage(old));
     if !grows {
         return Ok(());
     }
-    let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
-    Err(Status::forbidden(review.kind, review.asked, why).into())
+    let message = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+    Err(Status::forbidden(review.kind, review.display_name, message).into())
 }

@@ -1,7 +1,8 @@
-//! No two nodes have addresses of Pods in common, and no machine has one, or routes to them would lead anywhere.
+//! Validates the Pod CIDRs and addresses of Nodes.
 //!
-//! In: a Node that says which addresses its Pods have, or where it is. Out: 422 when that meets another Node's, the API server's or a
-//! Service's. Never: a choice (nodes choose, and choose again when they are refused).
+//! To keep routes unambiguous, a Pod CIDR must not overlap another Node's Pod CIDR or address, the
+//! API server's address or the Service range. Violations are rejected with 422. Nodes pick their
+//! own CIDR and retry with another one when it is rejected.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,61 +13,63 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::Review;
-use crate::{error::Outcome, identity::node_name, storage::lookup::all};
+use crate::{error::ApiResult, identity::node_name, storage::lookup::list_objects};
 
-/// Whether it is IPv6, the first address, the bits that count.
+/// A CIDR as (is IPv6, left-aligned address, prefix length).
 type Range = (bool, u128, u32);
 
-/// What nodes choose from: a network of 10.0.0.0/8 with a prefix of at least so many bits. People may give a Node any other.
-const CHOICE: Range = (false, 10 << 120, 8);
-const SHORTEST_CHOSEN_PREFIX: u32 = 22;
+/// The range that nodes pick their own CIDR from. Administrators may assign CIDRs outside it.
+const SELF_ASSIGNABLE_RANGE: Range = (false, 10 << 120, 8);
+const MIN_SELF_ASSIGNED_PREFIX: u32 = 22;
 
-/// Whether the Node gets a network by this write, which then needs a turn. A new one may have `podCIDR` alone: defaults come later.
-pub(super) fn asks(node: &Value, old: Option<&Value>) -> bool {
-    let has_one = |node: &Value| node["spec"]["podCIDR"].is_string() || !ranges(node).is_empty();
-    has_one(node) && old.is_none_or(|old| ranges(old) != ranges(node))
+/// Returns whether this write assigns a Pod CIDR and must therefore be serialized. A new Node may
+/// have only `podCIDR`, because defaulting runs later.
+pub(super) fn assigns_cidr(node: &Value, old: Option<&Value>) -> bool {
+    let has_cidr = |node: &Value| node["spec"]["podCIDR"].is_string() || !ranges(node).is_empty();
+    has_cidr(node) && old.is_none_or(|old| ranges(old) != ranges(node))
 }
 
-pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<()> {
+pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<()> {
     let changed = |part: &str, field: &str| review.old.is_none_or(|old| old[part][field] != object[part][field]);
-    let wanted = if changed("spec", "podCIDRs") { ranges(object) } else { Vec::new() };
-    let moved = if changed("status", "addresses") { addresses(object) } else { Vec::new() };
-    if wanted.is_empty() && moved.is_empty() {
+    let new_ranges = if changed("spec", "podCIDRs") { ranges(object) } else { Vec::new() };
+    let new_addresses = if changed("status", "addresses") { addresses(object) } else { Vec::new() };
+    if new_ranges.is_empty() && new_addresses.is_empty() {
         return Ok(());
     }
-    let refuse = |part: &str, field: &str, why: String| -> Outcome<()> {
-        let error = FieldError::invalid(format!("{part}.{field}"), object[part][field].clone(), why);
+    let reject = |part: &str, field: &str, reason: String| -> ApiResult<()> {
+        let error = FieldError::invalid(format!("{part}.{field}"), object[part][field].clone(), reason);
         Err(Status::invalid(review.kind, meta::name(object), vec![error]).into())
     };
-    let server = review.admission.cluster.advertise.parse().ok().map(|address: SocketAddr| only(address.ip()));
-    if let Some(why) = wanted.iter().find_map(|range| fault(*range, node_name(review.by).is_some(), server)) {
-        return refuse("spec", "podCIDRs", why.to_owned());
+    let server = review.admission.cluster.advertise.parse().ok().map(|address: SocketAddr| host_range(address.ip()));
+    if let Some(reason) = new_ranges.iter().find_map(|range| range_error(*range, node_name(review.requester).is_some(), server)) {
+        return reject("spec", "podCIDRs", reason.to_owned());
     }
     for other in
-        all(&review.admission.storage, "v1", "Node", None).await?.iter().filter(|other| meta::name(&other.object) != meta::name(object))
+        list_objects(&review.admission.storage, "v1", "Node", None).await?.iter().filter(|other| meta::name(&other.object) != meta::name(object))
     {
-        let (taken, name) = (ranges(&other.object), meta::name(&other.object));
-        if meet(&wanted, &taken) {
-            return refuse("spec", "podCIDRs", format!("has addresses in common with those of node {name:?}"));
+        let (other_ranges, name) = (ranges(&other.object), meta::name(&other.object));
+        if any_overlap(&new_ranges, &other_ranges) {
+            return reject("spec", "podCIDRs", format!("overlaps the Pod CIDR of node {name:?}"));
         }
-        if meet(&wanted, &addresses(&other.object)) {
-            return refuse("spec", "podCIDRs", format!("has the address of node {name:?}"));
+        if any_overlap(&new_ranges, &addresses(&other.object)) {
+            return reject("spec", "podCIDRs", format!("contains the address of node {name:?}"));
         }
-        if meet(&moved, &taken) {
-            return refuse("status", "addresses", format!("has an address of the Pods of node {name:?}"));
+        if any_overlap(&new_addresses, &other_ranges) {
+            return reject("status", "addresses", format!("contains an address in the Pod CIDR of node {name:?}"));
         }
     }
     Ok(())
 }
 
-/// Why no node's Pods can have these addresses. `chosen`: by the node itself.
-fn fault(range: Range, chosen: bool, server: Option<Range>) -> Option<&'static str> {
-    if chosen && !(range.2 >= SHORTEST_CHOSEN_PREFIX && overlap(range, CHOICE)) {
-        Some("is not a network that a node may choose: a /22 of 10.0.0.0/8, or a part of one")
+/// Returns why `range` cannot be a Pod CIDR, if it is invalid. `self_assigned` means that the node
+/// picked it.
+fn range_error(range: Range, self_assigned: bool, server: Option<Range>) -> Option<&'static str> {
+    if self_assigned && !(range.2 >= MIN_SELF_ASSIGNED_PREFIX && overlap(range, SELF_ASSIGNABLE_RANGE)) {
+        Some("must be a /22 or smaller subnet of 10.0.0.0/8 when set by a node")
     } else if parse(&cluster_ip::range()).is_some_and(|services| overlap(range, services)) {
-        Some("has addresses of Services")
+        Some("overlaps the Service CIDR")
     } else if server.is_some_and(|server| overlap(range, server)) {
-        Some("has the API server's address")
+        Some("contains the API server's address")
     } else {
         None
     }
@@ -76,14 +79,14 @@ fn ranges(node: &Value) -> Vec<Range> {
     node["spec"]["podCIDRs"].as_array().into_iter().flatten().filter_map(Value::as_str).filter_map(parse).collect()
 }
 
-/// Where the machine is.
+/// Returns the Node's host addresses.
 fn addresses(node: &Value) -> Vec<Range> {
     let all = node["status"]["addresses"].as_array().into_iter().flatten();
-    all.filter_map(|address| address["address"].as_str()?.parse().ok()).map(only).collect()
+    all.filter_map(|address| address["address"].as_str()?.parse().ok()).map(host_range).collect()
 }
 
-/// The range of one address.
-fn only(address: IpAddr) -> Range {
+/// Returns the range that contains only `address`.
+fn host_range(address: IpAddr) -> Range {
     match address.to_canonical() {
         IpAddr::V4(address) => (false, u128::from(u32::from(address)) << 96, 32),
         IpAddr::V6(address) => (true, u128::from(address), 128),
@@ -99,13 +102,13 @@ fn parse(text: &str) -> Option<Range> {
     }
 }
 
-fn meet(some: &[Range], others: &[Range]) -> bool {
-    some.iter().any(|range| others.iter().any(|other| overlap(*range, *other)))
+fn any_overlap(candidates: &[Range], others: &[Range]) -> bool {
+    candidates.iter().any(|range| others.iter().any(|other| overlap(*range, *other)))
 }
 
-fn overlap(one: Range, other: Range) -> bool {
-    let mask = u128::MAX.checked_shl(128 - one.2.min(other.2)).unwrap_or(0);
-    one.0 == other.0 && one.1 & mask == other.1 & mask
+fn overlap(first: Range, other: Range) -> bool {
+    let mask = u128::MAX.checked_shl(128 - first.2.min(other.2)).unwrap_or(0);
+    first.0 == other.0 && first.1 & mask == other.1 & mask
 }
 
 #[cfg(test)]
@@ -113,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_in_common() {
+    fn detects_overlapping_ranges() {
         let rows = [
             ("10.4.0.0/22", "10.4.4.0/22", false),
             ("10.4.0.0/22", "10.4.3.0/24", true),
@@ -123,16 +126,16 @@ mod tests {
             ("fd00::/64", "fd00:0:0:1::/64", false),
             ("0.0.0.0/0", "::/0", false),
         ];
-        for (one, other, common) in rows {
-            let both = parse(one).zip(parse(other));
-            assert_eq!(both.map(|(one, other)| overlap(one, other)), Some(common), "{one} {other}");
+        for (first, other, expected) in rows {
+            let both = parse(first).zip(parse(other));
+            assert_eq!(both.map(|(first, other)| overlap(first, other)), Some(expected), "{first} {other}");
         }
     }
 
     #[test]
-    fn nodes_choose_from_one_range_and_nobody_takes_the_clusters_addresses() {
+    fn restricts_self_assigned_and_reserved_ranges() {
         let server = parse("172.16.0.1/32");
-        // The range, whether a node and an administrator may have it.
+        // (range, allowed for a node, allowed for an administrator)
         let rows = [
             ("10.4.0.0/22", true, true),
             ("10.4.0.0/24", true, true),
@@ -145,8 +148,8 @@ mod tests {
             ("172.16.0.0/24", false, false),
         ];
         for (range, node, administrator) in rows {
-            let fine = |chosen| parse(range).is_some_and(|range| fault(range, chosen, server).is_none());
-            assert_eq!((fine(true), fine(false)), (node, administrator), "{range}");
+            let is_allowed = |self_assigned| parse(range).is_some_and(|range| range_error(range, self_assigned, server).is_none());
+            assert_eq!((is_allowed(true), is_allowed(false)), (node, administrator), "{range}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Pod security levels by namespace label.
+//! Enforces the Pod Security level selected by a namespace's labels.
 //!
-//! In: a Pod that is new or gets other images, a Job or CronJob with its template, a namespace. Out: 403 for a Pod that the enforced level
-//! forbids, 422 for labels that say no level; warnings, also of Pods that a stricter level finds. Never: a refusal of a template: only its
-//! Pods are refused, as upstream does it.
+//! Pods that violate the enforced level are rejected with 403, and invalid labels with 422. As
+//! upstream, Job and CronJob templates only produce warnings. Tightening a namespace's level warns
+//! about existing Pods that violate it.
 
 use piecework_api::{
     admission::pod_security::{self, Mode},
@@ -13,61 +13,64 @@ use piecework_json::Value;
 
 use super::Review;
 use crate::{
-    error::Outcome,
+    error::ApiResult,
     storage::lookup,
     strategy::{KindStrategy, PodSecurity},
 };
 
-/// Pods that a stricter namespace is compared with, at most (upstream's number).
-const JUDGED_PODS: usize = 3000;
+/// Maximum number of existing Pods checked when a namespace's level is tightened, as upstream.
+const MAX_CHECKED_PODS: usize = 3000;
 
-pub(super) async fn check(review: &Review<'_>, object: &Value) -> Outcome<Vec<String>> {
+pub(super) async fn check(review: &Review<'_>, object: &Value) -> ApiResult<Vec<String>> {
     let Some(scope) = KindStrategy::for_kind(review.kind).pod_security else { return Ok(Vec::new()) };
     if scope == PodSecurity::NamespaceLabels {
-        return labels(review, object).await;
+        return check_namespace_labels(review, object).await;
     }
     let Some((template, is_pod)) = template(review, scope, object) else { return Ok(Vec::new()) };
-    let Some(namespace) = namespace(review).await? else { return Ok(Vec::new()) };
+    let Some(namespace) = find_labeled_namespace(review).await? else { return Ok(Vec::new()) };
     let violations = |policy: &pod_security::Policy| {
-        pod_security::told(&pod_security::violations(policy.level, &template["metadata"], &template["spec"]))
+        pod_security::format_violations(&pod_security::violations(policy.level, &template["metadata"], &template["spec"]))
     };
-    let enforced = pod_security::policy(&namespace, Mode::Enforce);
-    if is_pod && let Some(why) = violations(&enforced) {
-        let why = format!("violates PodSecurity {:?}: {why}", enforced.to_string());
-        return Err(Status::forbidden(review.kind, review.asked, &why).into());
+    let enforce_policy = pod_security::policy(&namespace, Mode::Enforce);
+    if is_pod && let Some(reason) = violations(&enforce_policy) {
+        let reason = format!("violates PodSecurity {:?}: {reason}", enforce_policy.to_string());
+        return Err(Status::forbidden(review.kind, review.display_name, &reason).into());
     }
-    let warned = pod_security::policy(&namespace, Mode::Warn);
-    // It has just passed that.
-    if is_pod && warned == enforced {
+    let warn_policy = pod_security::policy(&namespace, Mode::Warn);
+    // The Pod has just passed this policy.
+    if is_pod && warn_policy == enforce_policy {
         return Ok(Vec::new());
     }
-    Ok(violations(&warned).map(|why| format!("would violate PodSecurity {:?}: {why}", warned.to_string())).into_iter().collect())
+    Ok(violations(&warn_policy).map(|reason| format!("would violate PodSecurity {:?}: {reason}", warn_policy.to_string())).into_iter().collect())
 }
 
-/// Labels that were wrong before may stay. A stricter level says which Pods it would not let in now.
-async fn labels(review: &Review<'_>, namespace: &Value) -> Outcome<Vec<String>> {
+/// Validates a namespace's labels, tolerating existing errors. Returns warnings for Pods that
+/// violate a newly tightened level.
+async fn check_namespace_labels(review: &Review<'_>, namespace: &Value) -> ApiResult<Vec<String>> {
     let errors = pod_security::label_errors(namespace);
     if !errors.is_empty() && review.old.is_none_or(|old| pod_security::label_errors(old) != errors) {
-        return Err(Status::invalid(review.kind, review.asked, errors).into());
+        return Err(Status::invalid(review.kind, review.display_name, errors).into());
     }
     let Some(old) = review.old.map(|old| pod_security::policy(old, Mode::Enforce)) else { return Ok(Vec::new()) };
     let new = pod_security::policy(namespace, Mode::Enforce);
     if new.level == pod_security::Level::Privileged || new == old || (new.version == old.version && new.level < old.level) {
         return Ok(Vec::new());
     }
-    let pods = lookup::all(&review.admission.storage, "v1", "Pod", Some(meta::name(namespace))).await?;
-    let found = |pod: &Value| pod_security::violations(new.level, &pod["metadata"], &pod["spec"]);
-    let judged: Vec<_> = pods.iter().take(JUDGED_PODS).map(|pod| (meta::name(&pod.object), found(&pod.object))).collect();
-    let mut warnings = pod_security::existing(meta::name(namespace), &new, &judged);
-    if pods.len() > JUDGED_PODS {
-        let text = format!("new PodSecurity enforce level only checked against the first {JUDGED_PODS} of {} existing pods", pods.len());
-        warnings.insert(0, text);
+    let pods = lookup::list_objects(&review.admission.storage, "v1", "Pod", Some(meta::name(namespace))).await?;
+    let find_violations = |pod: &Value| pod_security::violations(new.level, &pod["metadata"], &pod["spec"]);
+    let results: Vec<_> = pods.iter().take(MAX_CHECKED_PODS).map(|pod| (meta::name(&pod.object), find_violations(&pod.object))).collect();
+    let mut warnings = pod_security::existing_pod_warnings(meta::name(namespace), &new, &results);
+    if pods.len() > MAX_CHECKED_PODS {
+        let warning = format!("new PodSecurity enforce level only checked against the first {MAX_CHECKED_PODS} of {} existing pods", pods.len());
+        warnings.insert(0, warning);
     }
     Ok(warnings)
 }
 
-/// What has `metadata` and `spec` of a Pod, and whether it is one. Of a Pod that is there only its images can change what a level says; a
-/// write of a Job's status is nobody's who could heed a warning.
+/// Returns the Pod or Pod template to check, and whether it is a Pod.
+///
+/// An existing Pod is rechecked only when its images change. Status writes to a Job are skipped,
+/// because controllers cannot act on warnings.
 fn template<'v>(review: &Review<'_>, scope: PodSecurity, object: &'v Value) -> Option<(&'v Value, bool)> {
     match scope {
         PodSecurity::Pod if review.old.is_none_or(|old| old["spec"] != object["spec"] && images(old) != images(object)) => {
@@ -86,12 +89,12 @@ fn images(pod: &Value) -> Vec<&Value> {
     containers.flat_map(|field| pod["spec"][field].as_array().into_iter().flatten()).map(|container| &container["image"]).collect()
 }
 
-/// The namespace, if it says anything about security.
-async fn namespace(review: &Review<'_>) -> Outcome<Option<Value>> {
+/// Returns the request's namespace if it has any Pod Security label.
+async fn find_labeled_namespace(review: &Review<'_>) -> ApiResult<Option<Value>> {
     let Some(kind) = kinds::by_kind("v1", "Namespace") else { return Ok(None) };
     let Some(name) = review.namespace else { return Ok(None) };
     let Some(decoded) = lookup::find(&review.admission.storage, kind, None, name).await? else { return Ok(None) };
     let labels = decoded.object["metadata"]["labels"].as_object();
-    let speaks = labels.is_some_and(|labels| labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/")));
-    Ok(speaks.then(|| decoded.object.clone()))
+    let has_policy = labels.is_some_and(|labels| labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/")));
+    Ok(has_policy.then(|| decoded.object.clone()))
 }

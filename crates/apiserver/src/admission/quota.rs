@@ -1,8 +1,8 @@
-//! ResourceQuotas: room is checked and charged in the transaction that writes the object.
+//! Enforces ResourceQuotas.
 //!
-//! In: an object before and after a write. Out: the writes to `status.used` of the quotas that count it, for the same transaction, or 403.
-//! Never: a charge that is committed without its object, or an object without its charge: concurrent writers cannot overshoot.
-//! Writers that change what a namespace uses take turns (`quota_queue`); others never wait.
+//! A quota's `status.used` is updated in the same transaction as the object, so concurrent writers
+//! cannot exceed the quota. Only writes that change a namespace's usage are serialized (see
+//! `quota_queue`).
 
 use std::sync::Arc;
 
@@ -20,21 +20,21 @@ use piecework_store::Expect;
 
 use super::{
     Admission,
-    quota_queue::{Charge, Charged, Turn},
+    quota_queue::{Charge, QuotaUpdate, QuotaGuard},
 };
 use crate::{
-    error::Outcome,
-    storage::{cache::Decoded, keys, lookup},
+    error::ApiResult,
+    storage::{cache::DecodedObject, keys, lookup},
     strategy::{KindStrategy, QuotaPolicy},
 };
 
-/// What a write does to one object.
+/// An object before and after a write.
 #[derive(Clone, Copy)]
 pub(crate) struct Change<'a> {
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
-    /// For the message of a refusal.
-    pub(crate) asked: &'a str,
+    /// The object name to use in rejection messages.
+    pub(crate) requested_name: &'a str,
     pub(crate) old: Option<&'a Value>,
     pub(crate) new: Option<&'a Value>,
 }
@@ -45,70 +45,71 @@ impl Change<'_> {
     }
 }
 
-/// Charges every quota of the namespace. 403 when one of them has no room.
-pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> Outcome<Charge<'s>> {
+/// Charges the change to every quota in the namespace. Fails with 403 if one would be exceeded.
+pub(crate) async fn charge<'s>(admission: &'s Admission, change: Change<'_>) -> ApiResult<Charge<'s>> {
     let Some(namespace) = change.namespace.filter(|_| KindStrategy::for_kind(change.kind).quota != QuotaPolicy::Exempt) else {
         return Ok(Charge::default());
     };
-    let concerns = |quota: &Decoded| {
-        let share = |object| quota::share(&quota.object, change.kind, object);
-        !is_itself(change, &quota.object) && share(change.old) != share(change.new)
+    let is_affected = |quota: &DecodedObject| {
+        let share = |object| quota::charged_usage(&quota.object, change.kind, object);
+        !is_self_update(change, &quota.object) && share(change.old) != share(change.new)
     };
-    let found = quotas(admission, namespace).await?;
-    let refused = |error: quota::QuotaError| Status::forbidden(change.kind, change.asked, &error.to_string());
+    let stored = list_quotas(admission, namespace).await?;
+    let forbidden = |error: quota::QuotaError| Status::forbidden(change.kind, change.requested_name, &error.to_string());
     if let Some(new) = change.new {
-        // A deadline that is added brings a Pod into another scope.
-        let mut entered = found.iter().filter(|quota| change.old.is_none_or(|old| !quota::counts(&quota.object, change.kind, old)));
-        entered.try_for_each(|quota| quota::stated(&quota.object, change.kind, new)).map_err(refused)?;
+        // Adding a deadline moves a Pod into a different quota scope.
+        let mut newly_matching = stored.iter().filter(|quota| change.old.is_none_or(|old| !quota::matches_scopes(&quota.object, change.kind, old)));
+        newly_matching.try_for_each(|quota| quota::check_required_resources(&quota.object, change.kind, new)).map_err(forbidden)?;
     }
-    if !found.iter().any(|quota| concerns(quota)) {
+    if !stored.iter().any(|quota| is_affected(quota)) {
         return Ok(Charge::default());
     }
-    let mut turn = admission.quota_turns.take(namespace).await;
-    if turn.follows_another() {
-        let found = quotas(admission, namespace).await?;
-        let charged = found.iter().filter(|quota| concerns(quota)).map(|quota| on_top(&turn, &quota.object, change)).collect();
-        if let Some(charged) = charged {
-            return Ok(turn.charge(charged).await);
+    let mut guard = admission.quota_queue.lock(namespace).await;
+    if guard.has_in_flight() {
+        let stored = list_quotas(admission, namespace).await?;
+        let updates = stored.iter().filter(|quota| is_affected(quota)).map(|quota| stack_charge(&guard, &quota.object, change)).collect();
+        if let Some(updates) = updates {
+            return Ok(guard.charge(updates).await);
         }
     }
-    // Only what is stored can be a reason to refuse: a charge that is under way may fail.
-    turn.settle().await;
-    let mut charged = Vec::new();
-    for found in quotas(admission, namespace).await?.iter().filter(|quota| concerns(quota)) {
-        let mut quota = found.object.clone();
-        let revision = meta::resource_version(&quota).parse().map_err(|_| Status::internal("a stored quota without resourceVersion"))?;
-        if !quota::counted(&quota) {
-            quota["status"] = quota::status(&quota, &count(admission, &quota, namespace).await?);
+    // Reject only on the basis of committed usage, because an in-flight charge may still fail.
+    guard.drain().await;
+    let mut updates = Vec::new();
+    for stored in list_quotas(admission, namespace).await?.iter().filter(|quota| is_affected(quota)) {
+        let mut quota = stored.object.clone();
+        let revision = meta::resource_version(&quota).parse().map_err(|_| Status::internal("stored quota has no resourceVersion"))?;
+        if !quota::has_recorded_usage(&quota) {
+            quota["status"] = quota::status(&quota, &compute_usage(admission, &quota, namespace).await?);
         }
-        if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(refused)? {
-            charged.push(write(&quota, Expect::Revision(revision), &used));
+        if let Some(used) = quota::charge(&quota, change.kind, change.old, change.new).map_err(forbidden)? {
+            updates.push(build_update(&quota, Expect::Revision(revision), &used));
         }
     }
-    Ok(turn.charge(charged).await)
+    Ok(guard.charge(updates).await)
 }
 
-/// The quota charged once more, where a charge of it is under way and leaves room.
-fn on_top(turn: &Turn<'_>, quota: &Value, change: Change<'_>) -> Option<Charged> {
-    let last = turn.under_way(&key(quota))?;
+/// Adds the change to the quota's in-flight charge. Returns `None` if there is none or the change
+/// does not fit.
+fn stack_charge(guard: &QuotaGuard<'_>, quota: &Value, change: Change<'_>) -> Option<QuotaUpdate> {
+    let last = guard.in_flight(&key(quota))?;
     let used = quota::charge(&last.quota, change.kind, change.old, change.new).ok()??;
-    Some(write(&last.quota, Expect::Value(last.value.clone()), &used))
+    Some(build_update(&last.quota, Expect::Value(last.value.clone()), &used))
 }
 
-/// Whether `charge` would have to see the object.
-pub(crate) async fn any(admission: &Admission, namespace: Option<&str>) -> Outcome<bool> {
+/// Returns whether the namespace has any quota, in which case `charge` needs the object.
+pub(crate) async fn has_quotas(admission: &Admission, namespace: Option<&str>) -> ApiResult<bool> {
     Ok(match namespace {
-        Some(namespace) => !quotas(admission, namespace).await?.is_empty(),
+        Some(namespace) => !list_quotas(admission, namespace).await?.is_empty(),
         None => false,
     })
 }
 
-async fn quotas(admission: &Admission, namespace: &str) -> Outcome<Vec<Arc<Decoded>>> {
-    lookup::all(&admission.storage, "v1", "ResourceQuota", Some(namespace)).await
+async fn list_quotas(admission: &Admission, namespace: &str) -> ApiResult<Vec<Arc<DecodedObject>>> {
+    lookup::list_objects(&admission.storage, "v1", "ResourceQuota", Some(namespace)).await
 }
 
-/// A quota is not charged for what is written to itself.
-fn is_itself(change: Change<'_>, quota: &Value) -> bool {
+/// Returns whether the change is to `quota` itself, which is not charged for its own writes.
+fn is_self_update(change: Change<'_>, quota: &Value) -> bool {
     KindStrategy::for_kind(change.kind).quota == QuotaPolicy::ChargedToOthers && change.name() == meta::name(quota)
 }
 
@@ -117,20 +118,20 @@ fn key(quota: &Value) -> String {
     keys::object(kind, Some(meta::namespace(quota)), meta::name(quota))
 }
 
-fn write(quota: &Value, expect: Expect, used: &Amounts) -> Charged {
+fn build_update(quota: &Value, expect: Expect, used: &Amounts) -> QuotaUpdate {
     let mut next = quota.clone();
     next["status"] = quota::status(quota, used);
-    Charged { key: key(quota).into(), expect, value: keys::encode(&next), quota: next }
+    QuotaUpdate { key: key(quota).into(), expect, value: keys::encode(&next), quota: next }
 }
 
-/// What a quota that nobody has counted yet would show.
-async fn count(admission: &Admission, quota: &Value, namespace: &str) -> Outcome<Amounts> {
+/// Computes the usage of a quota whose status has not been populated yet.
+async fn compute_usage(admission: &Admission, quota: &Value, namespace: &str) -> ApiResult<Amounts> {
     let mut used = Amounts::new();
     for kind in kinds::kinds().iter().filter(|kind| quota::may_count(quota, kind)) {
         let page = admission.storage.store.list(&keys::collection(kind, Some(namespace)), None, 0, None).await?;
         for entry in &page.entries {
             let object = keys::decode(kind, entry)?;
-            pod_resources::add(&mut used, &quota::share(quota, kind, Some(&object)));
+            pod_resources::add(&mut used, &quota::charged_usage(quota, kind, Some(&object)));
         }
     }
     Ok(used)

@@ -1,8 +1,8 @@
-//! Writers that charge the same quotas take turns, or they would only make each other's transactions fail. Where the store keeps their
-//! order, a turn ends when its transaction is handed over, and the next one builds on it: so they share syncs.
+//! Serializes writers that charge the same quotas, so that their transactions do not conflict.
 //!
-//! In: namespaces, quotas as a write leaves them. Out: a turn; what is under way; commits. Never: a charge that is stored on top of one
-//! that failed: each names the bytes that it builds on, and the store compares them.
+//! If the store preserves submission order, a writer releases the lock as soon as its transaction
+//! is submitted and the next writer builds on the pending value, which lets them share an fsync.
+//! Each charge is conditional on the exact bytes it builds on, so it fails if its predecessor does.
 
 use std::{
     collections::BTreeMap,
@@ -18,103 +18,105 @@ use piecework_json::Value;
 use piecework_store::{Committed, Error, Expect, Op, Store, Transaction};
 use tokio::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-/// Sets of namespaces whose writers share their turns.
-pub const QUOTA_TURNS: usize = 64;
+/// Number of lock shards that namespaces are hashed into.
+pub const QUOTA_LOCK_SHARDS: usize = 64;
 
-/// One quota as a write leaves it.
-pub(super) struct Charged {
+/// The state of one quota after a write.
+pub(super) struct QuotaUpdate {
     pub(super) key: Arc<str>,
     pub(super) expect: Expect,
     pub(super) quota: Value,
-    /// The same, as it is stored.
+    /// The storage encoding of `quota`.
     pub(super) value: Bytes,
 }
 
-pub(crate) struct Turns([Line; QUOTA_TURNS]);
+pub(crate) struct QuotaLocks([Shard; QUOTA_LOCK_SHARDS]);
 
-/// The writers of some namespaces.
+/// The write queue shared by all namespaces that hash to this shard.
 #[derive(Default)]
-struct Line {
-    /// Held for a turn. The last charge of each quota, which lives until its commit is over.
-    last: Mutex<BTreeMap<Arc<str>, Weak<Charged>>>,
-    /// Each charge holds it for reading, so whoever gets it for writing knows that none is under way.
-    under_way: RwLock<()>,
-    /// A commit has failed, and so will all that build on it.
-    broken: AtomicBool,
+struct Shard {
+    /// The latest charge to each quota, alive until its commit finishes. The mutex serializes
+    /// writers.
+    last: Mutex<BTreeMap<Arc<str>, Weak<QuotaUpdate>>>,
+    /// Read-locked by every in-flight charge, so acquiring the write lock waits for all of them.
+    in_flight: RwLock<()>,
+    /// Set when a commit fails, because every charge built on it will fail too.
+    commit_failed: AtomicBool,
 }
 
-impl Default for Turns {
+impl Default for QuotaLocks {
     fn default() -> Self {
-        Turns(std::array::from_fn(|_| Line::default()))
+        QuotaLocks(std::array::from_fn(|_| Shard::default()))
     }
 }
 
-impl Turns {
-    pub(super) async fn take(&self, namespace: &str) -> Turn<'_> {
-        let sum = namespace.bytes().fold(0usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(usize::from(byte)));
-        let line = &self.0[sum % QUOTA_TURNS];
-        let mut turn = Turn { line, last: line.last.lock().await };
-        if line.broken.load(Ordering::Relaxed) {
-            turn.settle().await;
+impl QuotaLocks {
+    pub(super) async fn lock(&self, namespace: &str) -> QuotaGuard<'_> {
+        let hash = namespace.bytes().fold(0usize, |hash, byte| hash.wrapping_mul(31).wrapping_add(usize::from(byte)));
+        let shard = &self.0[hash % QUOTA_LOCK_SHARDS];
+        let mut guard = QuotaGuard { shard, last: shard.last.lock().await };
+        if shard.commit_failed.load(Ordering::Relaxed) {
+            guard.drain().await;
         }
-        turn
+        guard
     }
 }
 
-pub(super) struct Turn<'a> {
-    line: &'a Line,
-    last: MutexGuard<'a, BTreeMap<Arc<str>, Weak<Charged>>>,
+pub(super) struct QuotaGuard<'a> {
+    shard: &'a Shard,
+    last: MutexGuard<'a, BTreeMap<Arc<str>, Weak<QuotaUpdate>>>,
 }
 
-impl<'a> Turn<'a> {
-    pub(super) fn follows_another(&self) -> bool {
-        self.last.values().any(|charged| charged.strong_count() > 0)
+impl<'a> QuotaGuard<'a> {
+    pub(super) fn has_in_flight(&self) -> bool {
+        self.last.values().any(|update| update.strong_count() > 0)
     }
 
-    /// The last charge of the quota under this key, unless its commit is over.
-    pub(super) fn under_way(&self, key: &str) -> Option<Arc<Charged>> {
+    /// Returns the latest charge to the quota at `key` if it is still being committed.
+    pub(super) fn in_flight(&self, key: &str) -> Option<Arc<QuotaUpdate>> {
         self.last.get(key)?.upgrade()
     }
 
-    /// Waits until the store shows all that was charged.
-    pub(super) async fn settle(&mut self) {
-        drop(self.line.under_way.write().await);
-        self.line.broken.store(false, Ordering::Relaxed);
+    /// Waits until all in-flight charges have finished committing.
+    pub(super) async fn drain(&mut self) {
+        drop(self.shard.in_flight.write().await);
+        self.shard.commit_failed.store(false, Ordering::Relaxed);
         self.last.clear();
     }
 
-    pub(super) async fn charge(self, charged: Vec<Charged>) -> Charge<'a> {
-        Charge(Some(Held { _under_way: self.line.under_way.read().await, turn: self, charged }))
+    pub(super) async fn charge(self, updates: Vec<QuotaUpdate>) -> Charge<'a> {
+        Charge(Some(PendingCharge { _in_flight: self.shard.in_flight.read().await, guard: self, updates }))
     }
 }
 
-/// What has to be committed together with an object. Dropped, it is as if nobody had asked.
+/// Quota updates to commit together with an object. Dropping it discards them.
 #[derive(Default)]
-pub(crate) struct Charge<'a>(Option<Held<'a>>);
+pub(crate) struct Charge<'a>(Option<PendingCharge<'a>>);
 
-struct Held<'a> {
-    turn: Turn<'a>,
-    charged: Vec<Charged>,
-    _under_way: RwLockReadGuard<'a, ()>,
+struct PendingCharge<'a> {
+    guard: QuotaGuard<'a>,
+    updates: Vec<QuotaUpdate>,
+    _in_flight: RwLockReadGuard<'a, ()>,
 }
 
 impl Charge<'_> {
-    /// Commits the object's transaction with the charges in it. A conflict about a quota means: charge again.
+    /// Commits `transaction` together with the quota updates. On a quota conflict the caller must
+    /// charge again.
     pub(crate) async fn commit(self, store: &dyn Store, mut transaction: Transaction) -> Result<Committed, Error> {
-        let Some(Held { mut turn, charged, _under_way }) = self.0 else { return store.commit(transaction).await };
-        let put = |one: &Charged| Op::Put { key: one.key.clone(), expect: one.expect.clone(), value: one.value.clone() };
-        transaction.ops.extend(charged.iter().map(put));
+        let Some(PendingCharge { mut guard, updates, _in_flight }) = self.0 else { return store.commit(transaction).await };
+        let put = |update: &QuotaUpdate| Op::Put { key: update.key.clone(), expect: update.expect.clone(), value: update.value.clone() };
+        transaction.ops.extend(updates.iter().map(put));
         let mut commit = store.commit(transaction);
-        if !store.keeps_order() {
+        if !store.preserves_order() {
             return commit.await;
         }
         if let Poll::Ready(outcome) = futures::poll!(&mut commit) {
             return outcome;
         }
-        let charged: Vec<Arc<Charged>> = charged.into_iter().map(Arc::new).collect();
-        turn.last.extend(charged.iter().map(|one| (one.key.clone(), Arc::downgrade(one))));
-        let line = turn.line;
-        drop(turn);
-        commit.await.inspect_err(|_| line.broken.store(true, Ordering::Relaxed))
+        let updates: Vec<Arc<QuotaUpdate>> = updates.into_iter().map(Arc::new).collect();
+        guard.last.extend(updates.iter().map(|update| (update.key.clone(), Arc::downgrade(update))));
+        let shard = guard.shard;
+        drop(guard);
+        commit.await.inspect_err(|_| shard.commit_failed.store(true, Ordering::Relaxed))
     }
 }

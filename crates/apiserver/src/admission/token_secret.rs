@@ -1,7 +1,8 @@
-//! Secrets of type `kubernetes.io/service-account-token`: the way to a ServiceAccount's token that lasts, for clients outside of Pods.
+//! Populates Secrets of type `kubernetes.io/service-account-token`.
 //!
-//! In: a new Secret that names an account of its namespace. Out: the same with a token, the CA certificate and the namespace. Never: a
-//! token that outlives its Secret or its account: it is bound to both; a token for who may only create Secrets.
+//! These give clients outside Pods a long-lived token, the CA certificate and the namespace. The
+//! token is bound to both the Secret and the account, and is revealed only to callers that may read
+//! the Secret.
 
 use std::sync::Arc;
 
@@ -17,9 +18,9 @@ use super::Review;
 use crate::{
     authn::tokens,
     authz::{self, Attributes, Authorizer, ResourceAttributes},
-    error::Outcome,
+    error::ApiResult,
     identity::Identity,
-    storage::{cache::Decoded, lookup},
+    storage::{cache::DecodedObject, lookup},
     strategy::{KindStrategy, Plugin},
 };
 
@@ -27,13 +28,13 @@ const TYPE: &str = "kubernetes.io/service-account-token";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
-pub(super) async fn complete(review: &Review<'_>, secret: &mut Value) -> Outcome<()> {
+pub(super) async fn mutate(review: &Review<'_>, secret: &mut Value) -> ApiResult<()> {
     let (Some(namespace), true) = (review.namespace, secret["type"] == TYPE) else { return Ok(()) };
-    // Validation tells of a missing name.
+    // Validation reports a missing name.
     let account = secret["metadata"]["annotations"][ACCOUNT_NAME].as_str().filter(|name| !name.is_empty());
     let (Some(accounts), Some(name)) = (kinds::by_kind("v1", "ServiceAccount"), account.map(str::to_owned)) else { return Ok(()) };
     let Some(account) = lookup::find(&review.admission.storage, accounts, Some(namespace), &name).await? else {
-        return Err(Status::forbidden(review.kind, review.asked, &format!("serviceaccount \"{name}\" not found")).into());
+        return Err(Status::forbidden(review.kind, review.display_name, &format!("serviceaccount \"{name}\" not found")).into());
     };
     secret["metadata"]["annotations"][ACCOUNT_UID] = json!(meta::uid(&account.object));
     if !secret["data"].is_object() {
@@ -43,30 +44,31 @@ pub(super) async fn complete(review: &Review<'_>, secret: &mut Value) -> Outcome
     if let Some(pem) = review.admission.cluster.root_ca.get() {
         secret["data"]["ca.crt"] = json!(STANDARD.encode(pem));
     }
-    // Nobody gets a token for a Secret that will never exist.
+    // A dry run must not issue a token.
     if !review.dry_run {
         secret["data"]["token"] =
-            json!(STANDARD.encode(tokens::of_secret(&review.admission.authenticator, namespace, &account.object, secret)?));
+            json!(STANDARD.encode(tokens::issue_for_secret(&review.admission.authenticator, namespace, &account.object, secret)?));
     }
     Ok(())
 }
 
-/// What the creator of an object is told of it. Upstream fills in the token afterwards, so it takes the right to read it.
-pub(crate) async fn told(authorizer: &Authorizer, caller: &Identity, kind: &Kind, made: Arc<Decoded>) -> Outcome<Arc<Decoded>> {
-    if made.object["type"] != TYPE || !KindStrategy::for_kind(kind).admission.contains(&Plugin::TokenSecret) {
-        return Ok(made);
+/// Removes the token from a create response unless the caller may read the Secret. Upstream adds
+/// the token after creation, so it requires read access there too.
+pub(crate) async fn redact_token(authorizer: &Authorizer, caller: &Identity, kind: &Kind, created: Arc<DecodedObject>) -> ApiResult<Arc<DecodedObject>> {
+    if created.object["type"] != TYPE || !KindStrategy::for_kind(kind).admission.contains(&Plugin::TokenSecret) {
+        return Ok(created);
     }
-    let asked = ResourceAttributes {
+    let attributes = ResourceAttributes {
         verb: "get".to_owned(),
         resource: "secrets".to_owned(),
-        namespace: meta::namespace(&made.object).to_owned(),
-        name: meta::name(&made.object).to_owned(),
+        namespace: meta::namespace(&created.object).to_owned(),
+        name: meta::name(&created.object).to_owned(),
         ..ResourceAttributes::default()
     };
-    if authz::allowed(authorizer, caller, &Attributes::Resource(asked)).await?.is_some() {
-        return Ok(made);
+    if authz::check_access(authorizer, caller, &Attributes::Resource(attributes)).await?.is_some() {
+        return Ok(created);
     }
-    let mut secret = made.object.clone();
+    let mut secret = created.object.clone();
     secret["data"].as_object_mut().map(|data| data.remove("token"));
-    Ok(Decoded::unstored(secret))
+    Ok(DecodedObject::unstored(secret))
 }

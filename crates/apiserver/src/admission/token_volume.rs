@@ -1,24 +1,26 @@
-//! The volume through which a Pod's own clients reach the API: token, CA and namespace (spec/api.md 6.12).
+//! Adds the projected volume with a Pod's API token, CA certificate and namespace
+//! (spec/api.md 6.12).
 //!
-//! In: a Pod's spec. Out: the spec with the volume and its mounts. Never: a mount over one that the Pod has at that path; more than one
-//! such volume.
+//! An existing token volume is reused, and a container's own mount at the same path takes
+//! precedence.
 
 use piecework_api::names;
 use piecework_json::{Value, json};
 
 use super::{Admission, service_account};
 
-/// Where clients inside a Pod look for their token, the CA and the namespace.
+/// The path where in-cluster clients expect the token, CA certificate and namespace.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Begin of the name of the volume.
+/// Prefix of the volume's name.
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Validity of a Pod's token in seconds: upstream's number. The node agent renews it in time.
+/// Lifetime of a Pod's token in seconds, as upstream. The node agent renews it before it expires.
 pub const POD_TOKEN_SECONDS: i64 = 3607;
 
-/// Mounts the token where a container has nothing at that path. Out: whether there was need for it.
+/// Mounts the token in every container that has no mount at that path. Returns whether any mount
+/// was added.
 pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
-    let mut named = spec["volumes"].as_array().into_iter().flatten().filter_map(|volume| volume["name"].as_str());
-    let existing = named.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
+    let mut volume_names = spec["volumes"].as_array().into_iter().flatten().filter_map(|volume| volume["name"].as_str());
+    let existing = volume_names.find(|name| name.starts_with(VOLUME_PREFIX)).map(str::to_owned);
     let name = existing.clone().unwrap_or_else(|| names::generate(VOLUME_PREFIX, admission.identifiers.suffix()));
     let mut needed = false;
     for list in ["initContainers", "containers"] {
@@ -28,8 +30,8 @@ pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
                 continue;
             }
             needed = true;
-            let own = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
-            container["volumeMounts"] = Value::Array(mounts.into_iter().chain([own]).collect());
+            let token_mount = json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH});
+            container["volumeMounts"] = Value::Array(mounts.into_iter().chain([token_mount]).collect());
         }
     }
     if needed && existing.is_none() {

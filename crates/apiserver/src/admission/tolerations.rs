@@ -1,33 +1,35 @@
-//! How long Pods stay on lost nodes, where the administrator says something else than upstream's default (upstream's plug-in
-//! DefaultTolerationSeconds).
+//! Adds the configured not-ready and unreachable tolerations to new Pods, like upstream's
+//! DefaultTolerationSeconds plugin.
 //!
-//! In: a new Pod. Out: its tolerations of nodes that are not ready or unreachable. Never: over what the Pod says itself.
+//! A Pod's own tolerations take precedence.
 
 use piecework_json::{Value, json};
 
 use super::Review;
 
-/// Seconds for nodes that are not ready, and for those that are unreachable.
+/// How long Pods stay bound to a failed node by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLossTolerations {
+    /// Seconds to tolerate a node that is not ready.
     pub not_ready: i64,
+    /// Seconds to tolerate an unreachable node.
     pub unreachable: i64,
 }
 
-pub(super) fn complete(review: &Review<'_>, object: &mut Value) {
+pub(super) fn mutate(review: &Review<'_>, object: &mut Value) {
     if !object["spec"].is_object() {
         return;
     }
-    // Without a word of the administrator's, the strategy adds the default.
-    let Some(wanted) = review.admission.tolerations.get() else { return };
+    // If nothing is configured, the Pod strategy adds the default.
+    let Some(config) = review.admission.tolerations.get() else { return };
     let mut tolerations = object["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
-    for (key, seconds) in [("node.kubernetes.io/not-ready", wanted.not_ready), ("node.kubernetes.io/unreachable", wanted.unreachable)] {
-        let text = |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();
-        let own = tolerations.iter().any(|toleration| {
-            let (of, effect) = (text(toleration, "key"), text(toleration, "effect"));
-            (of == key || of.is_empty()) && (effect.is_empty() || effect == "NoExecute")
+    for (key, seconds) in [("node.kubernetes.io/not-ready", config.not_ready), ("node.kubernetes.io/unreachable", config.unreachable)] {
+        let string_field = |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();
+        let is_tolerated = tolerations.iter().any(|toleration| {
+            let (toleration_key, effect) = (string_field(toleration, "key"), string_field(toleration, "effect"));
+            (toleration_key == key || toleration_key.is_empty()) && (effect.is_empty() || effect == "NoExecute")
         });
-        if !own {
+        if !is_tolerated {
             tolerations.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}));
         }
     }

@@ -1,7 +1,6 @@
-//! Bootstrap tokens as credentials: how machines come in that have no certificate yet.
+//! Authenticates bootstrap tokens, which joining nodes use until they have a certificate.
 //!
-//! In: a token that a caller shows. Out: its identity. Never: one whose Secret is missing, going, expired, or not for authentication; why,
-//! to the caller.
+//! The reason for a rejection is logged but not revealed to the client.
 
 use piecework_api::{
     bootstrap_token::{BootstrapToken, NAMESPACE, SECRET_PREFIX, Token, USER_PREFIX},
@@ -9,31 +8,31 @@ use piecework_api::{
 };
 
 use super::Authenticator;
-use crate::{error::Outcome, identity::Identity, storage::lookup};
+use crate::{error::ApiResult, identity::Identity, storage::lookup};
 
-/// Who the holder is, or why it is nobody.
-pub(crate) async fn authenticate(authenticator: &Authenticator, shown: &Token) -> Outcome<Result<Identity, String>> {
-    let Some(kind) = kinds::by_kind("v1", "Secret") else { return Ok(Err("there are no Secrets".into())) };
-    let name = format!("{SECRET_PREFIX}{}", shown.id);
+/// Returns the token's identity, or the reason for rejecting it.
+pub(crate) async fn authenticate(authenticator: &Authenticator, token: &Token) -> ApiResult<Result<Identity, String>> {
+    let Some(kind) = kinds::by_kind("v1", "Secret") else { return Ok(Err("the Secret kind is not served".into())) };
+    let name = format!("{SECRET_PREFIX}{}", token.id);
     let Some(secret) = lookup::find(&authenticator.storage, kind, Some(NAMESPACE), &name).await? else {
-        return Ok(Err(format!("there is no token {}", shown.id)));
+        return Ok(Err(format!("token {} not found", token.id)));
     };
-    if meta::deleting(&secret.object) {
-        return Ok(Err("its Secret is being deleted".into()));
+    if meta::is_deleting(&secret.object) {
+        return Ok(Err("token Secret is being deleted".into()));
     }
-    let known = match BootstrapToken::of_secret(&secret.object) {
-        Ok(known) => known,
-        Err(why) => return Ok(Err(why.to_string())),
+    let stored = match BootstrapToken::from_secret(&secret.object) {
+        Ok(stored) => stored,
+        Err(error) => return Ok(Err(error.to_string())),
     };
-    if !known.token.is(shown) {
-        return Ok(Err("its secret part is another".into()));
+    if !stored.token.constant_time_eq(token) {
+        return Ok(Err("token secret does not match".into()));
     }
-    if known.expired(authenticator.storage.now()) {
-        return Ok(Err("it has expired".into()));
+    if stored.is_expired(authenticator.storage.now()) {
+        return Ok(Err("token has expired".into()));
     }
-    if !known.authenticates {
-        return Ok(Err("it is not for authentication".into()));
+    if !stored.authenticates {
+        return Ok(Err("token is not enabled for authentication".into()));
     }
-    let groups: Vec<&str> = known.groups.iter().map(String::as_str).collect();
-    Ok(Ok(Identity::new(format!("{USER_PREFIX}{}", known.token.id), &groups).known()))
+    let groups: Vec<&str> = stored.groups.iter().map(String::as_str).collect();
+    Ok(Ok(Identity::new(format!("{USER_PREFIX}{}", stored.token.id), &groups).into_authenticated()))
 }

@@ -1,8 +1,8 @@
-//! Who asks (spec/api.md 7).
+//! Authenticates requests (spec/api.md 7).
 //!
-//! In: the verified client certificate of a connection, a bearer token, or an identity set by this process. Out: an `Identity`; nobody is
-//! `system:anonymous`. Never: an identity taken from a path, a body, or a header other than a token that verifies. Only `listener` and
-//! `in_process` vouch for one.
+//! An identity comes from a verified client certificate, an in-process client or a verified bearer
+//! token. Requests without credentials are `system:anonymous`. Only `listener` and `in_process` may
+//! supply an already verified identity.
 
 mod bootstrap_tokens;
 pub(crate) mod static_tokens;
@@ -19,7 +19,7 @@ use piecework_api::{bootstrap_token::Token, status::Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::static_tokens::StaticTokens;
-use crate::{error::Outcome, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage};
+use crate::{error::ApiResult, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage};
 
 /// The keys and tokens that credentials are verified against.
 pub(crate) struct Authenticator {
@@ -35,7 +35,7 @@ impl Authenticator {
     }
 }
 
-/// CN is the user, every O a group. None when the certificate has no CN.
+/// Maps the subject's CN to the user and each O to a group. Returns `None` if there is no CN.
 pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     let subject = certificate.subject();
@@ -47,64 +47,67 @@ pub(crate) fn from_certificate(der: &[u8]) -> Option<Identity> {
     Some(Identity { user, groups, ..Identity::default() })
 }
 
-/// When a certificate ends, in seconds since 1970.
-pub(crate) fn end_of_certificate(der: &[u8]) -> Option<i64> {
+/// Returns the certificate's expiry as a Unix timestamp in seconds.
+pub(crate) fn certificate_expiry(der: &[u8]) -> Option<i64> {
     Some(X509Certificate::from_der(der).ok()?.1.validity().not_after.timestamp())
 }
 
-/// Who sent a request: the certificate or this process if they say so, else a bearer token, else nobody. 401 for a token that does not
-/// hold.
+/// Returns the transport's identity if there is one, otherwise that of the bearer token, otherwise
+/// anonymous. Fails with 401 for an invalid token.
 pub(crate) async fn authenticate(
     authenticator: &Authenticator,
-    vouched: Option<Arc<Identity>>,
+    transport_identity: Option<Arc<Identity>>,
     headers: &HeaderMap,
-) -> Outcome<Arc<Identity>> {
-    if let Some(identity) = vouched {
+) -> ApiResult<Arc<Identity>> {
+    if let Some(identity) = transport_identity {
         return Ok(identity);
     }
-    let Some(token) = bearer(headers) else { return Ok(Identity::anonymous().into()) };
-    match of_token(authenticator, token, &[tokens::ISSUER.to_owned()]).await? {
+    let Some(token) = bearer_token(headers) else { return Ok(Identity::anonymous().into()) };
+    match authenticate_token(authenticator, token, &[tokens::ISSUER.to_owned()]).await? {
         Ok((identity, _)) => Ok(identity.into()),
-        Err(why) => {
-            tracing::debug!(why, "a bearer token was refused");
+        Err(reason) => {
+            tracing::debug!(reason, "rejected bearer token");
             Err(Status::unauthorized().into())
         }
     }
 }
 
-/// Who a token stands for, and for which of the audiences; or why for nobody. Tokens that name no audience are for this server.
-pub(crate) async fn of_token(
+/// Returns the token's identity and its matching audiences, or the reason for rejecting it. Tokens
+/// without an audience are valid only for this server.
+pub(crate) async fn authenticate_token(
     authenticator: &Authenticator,
     token: &str,
     audiences: &[String],
-) -> Outcome<Result<(Identity, Vec<String>), String>> {
-    let here: Vec<String> = audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
+) -> ApiResult<Result<(Identity, Vec<String>), String>> {
+    let server_audiences: Vec<String> = audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
     let identity = match (authenticator.static_tokens.get().and_then(|tokens| tokens.identity(token)), Token::parse(token)) {
         (Some(identity), _) => Ok(identity.clone()),
         (None, Some(token)) => bootstrap_tokens::authenticate(authenticator, &token).await?,
         (None, None) => return tokens::authenticate(authenticator, token, audiences).await,
     };
     Ok(match identity {
-        Ok(identity) if !here.is_empty() => Ok((identity, here)),
+        Ok(identity) if !server_audiences.is_empty() => Ok((identity, server_audiences)),
         Ok(_) => Err(tokens::INVALID.to_owned()),
-        // Why one of these does not hold is for the log only.
-        Err(why) => {
-            tracing::debug!(why, "a bootstrap token was refused");
+        // Log the reason without revealing it to the client.
+        Err(reason) => {
+            tracing::debug!(reason, "rejected bootstrap token");
             Err(tokens::INVALID.to_owned())
         }
     })
 }
 
-/// Browsers cannot set `Authorization` for a WebSocket: they name a protocol of this kind, with the token in base64url.
+/// Browsers cannot set `Authorization` on a WebSocket, so they send a subprotocol with this prefix
+/// followed by the token in base64url.
 const TOKEN_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Moves such a token to where all others are, so that nobody agrees to it as a protocol or passes it on.
+/// Moves a subprotocol token to the `Authorization` header, so that it is neither negotiated as a
+/// protocol nor forwarded.
 pub(crate) fn take_protocol_token(headers: &mut HeaderMap) {
     let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|line| line.to_str().ok());
-    let words = lines.flat_map(|line| line.split(',')).map(str::trim);
-    let (tokens, others): (Vec<&str>, Vec<&str>) = words.partition(|word| word.starts_with(TOKEN_PROTOCOL));
-    let Some(token) = tokens.first().and_then(|word| word.strip_prefix(TOKEN_PROTOCOL)) else { return };
-    // What is no base64 is no token either.
+    let protocols = lines.flat_map(|line| line.split(',')).map(str::trim);
+    let (tokens, others): (Vec<&str>, Vec<&str>) = protocols.partition(|protocol| protocol.starts_with(TOKEN_PROTOCOL));
+    let Some(token) = tokens.first().and_then(|protocol| protocol.strip_prefix(TOKEN_PROTOCOL)) else { return };
+    // Invalid base64 becomes a token that fails authentication.
     let token = BASE64_URL_SAFE_NO_PAD.decode(token).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let value =
         token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok()).unwrap_or(HeaderValue::from_static("Bearer -"));
@@ -116,8 +119,8 @@ pub(crate) fn take_protocol_token(headers: &mut HeaderMap) {
     };
 }
 
-/// The token of `Authorization: Bearer TOKEN`; another scheme is as good as none.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+/// Returns the token in `Authorization: Bearer TOKEN`. Other schemes are ignored.
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(AUTHORIZATION)?;
     let Ok(text) = value.to_str() else { return Some("") };
     let (scheme, token) = text.trim().split_once(' ')?;
@@ -130,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_that_are_protocols() {
+    fn extracts_token_from_websocket_protocol() {
         // (protocols sent, protocols left, token)
         let cases = [
             ("base64url.bearer.authorization.k8s.io.dG9rZW4, v4.channel.k8s.io", Some("v4.channel.k8s.io"), Some("token")),
@@ -139,17 +142,17 @@ mod tests {
             ("base64url.bearer.authorization.k8s.io.!, x", Some("x"), Some("-")),
             ("v4.channel.k8s.io", Some("v4.channel.k8s.io"), None),
         ];
-        for (sent, left, token) in cases {
+        for (sent, remaining, token) in cases {
             let mut headers = HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(sent))]);
             take_protocol_token(&mut headers);
-            assert_eq!(headers.get(SEC_WEBSOCKET_PROTOCOL).map(|value| value.to_str().unwrap()), left, "{sent}");
-            assert_eq!(bearer(&headers), token, "{sent}");
+            assert_eq!(headers.get(SEC_WEBSOCKET_PROTOCOL).map(|value| value.to_str().unwrap()), remaining, "{sent}");
+            assert_eq!(bearer_token(&headers), token, "{sent}");
         }
         let mut both = HeaderMap::from_iter([
             (AUTHORIZATION, HeaderValue::from_static("Bearer own")),
             (SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("base64url.bearer.authorization.k8s.io.dG9rZW4")),
         ]);
         take_protocol_token(&mut both);
-        assert_eq!(bearer(&both), Some("own"));
+        assert_eq!(bearer_token(&both), Some("own"));
     }
 }

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{error::StartError, identity::Identity};
 
-/// Who the tokens of a file stand for.
+/// The identities defined in a static token file.
 #[derive(Debug, Default)]
 pub struct StaticTokens {
     by_digest: BTreeMap<[u8; 32], Identity>,
@@ -20,14 +20,18 @@ fn digest(token: &str) -> [u8; 32] {
 }
 
 impl StaticTokens {
+    /// Reads a token file.
+    ///
     /// # Errors
-    /// When the file cannot be read, or a line of it is wrong.
+    ///
+    /// Returns [`StartError::Tokens`] if the file cannot be read and [`StartError::Token`] if a
+    /// line is malformed.
     pub fn read(path: &Path) -> Result<Self, StartError> {
         let text = std::fs::read_to_string(path).map_err(|source| StartError::Tokens { path: path.to_owned(), source })?;
-        Self::parse(&text).map_err(|(line, why)| StartError::Token { path: path.to_owned(), line, why })
+        Self::parse(&text).map_err(|(line, reason)| StartError::Token { path: path.to_owned(), line, reason })
     }
 
-    /// The error names a line, the first is 1, and what is wrong with it.
+    /// Parses a token file. The error holds the 1-based line number and the reason.
     fn parse(text: &str) -> Result<Self, (usize, &'static str)> {
         let mut by_digest = BTreeMap::new();
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
@@ -55,7 +59,7 @@ impl StaticTokens {
                 warn("spaces around a token, user or group are part of its value");
             }
             let identity = Identity { uid: (*uid).to_owned(), ..Identity::new(*user, &groups) };
-            if by_digest.insert(digest(token), identity.known()).is_some() {
+            if by_digest.insert(digest(token), identity.into_authenticated()).is_some() {
                 warn("duplicate token; this line replaces the earlier one");
             }
         }
@@ -99,7 +103,7 @@ mod tests {
             ("\u{feff}#u,old,1\n\nt,bob,", "bob", "", &[]),
         ] {
             let tokens = StaticTokens::parse(text).unwrap();
-            let expected = Identity { uid: uid.into(), ..Identity::new(user, groups) }.known();
+            let expected = Identity { uid: uid.into(), ..Identity::new(user, groups) }.into_authenticated();
             assert_eq!(tokens.identity("t"), Some(&expected), "{text}");
             assert_eq!(tokens.by_digest.len(), 1, "{text}");
         }

@@ -1,6 +1,4 @@
-//! What somebody wants to do, as rules see it.
-//!
-//! In: a verb and what it is about. Out: plain values, and the text of a refusal (spec/api.md 6.8). Never: the body of a request.
+//! Request attributes used for authorization, and the resulting 403 messages (spec/api.md 6.8).
 
 use piecework_api::{
     selector::FieldSelector,
@@ -13,14 +11,15 @@ use crate::{
     strategy::KindStrategy,
 };
 
-/// A question to the rules.
+/// The action to authorize.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Attributes {
     Resource(ResourceAttributes),
     Path { verb: String, path: String },
 }
 
-/// Empty texts mean: none (of a namespace: the whole cluster, or every namespace).
+/// The attributes of a resource request. Empty strings mean unset; an empty namespace means cluster
+/// scope or all namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ResourceAttributes {
     pub(crate) verb: String,
@@ -29,15 +28,16 @@ pub(crate) struct ResourceAttributes {
     pub(crate) subresource: String,
     pub(crate) namespace: String,
     pub(crate) name: String,
-    /// As sent with a list or watch; only node rules look at it.
+    /// The selector of a list or watch. Only the node authorizer uses it.
     pub(crate) field_selector: String,
 }
 
 impl ResourceAttributes {
-    pub(crate) fn of(verb: &str, path: &ResourcePath, field_selector: Option<&str>) -> Self {
+    pub(crate) fn new(verb: &str, path: &ResourcePath, field_selector: Option<&str>) -> Self {
         let kind = path.kind;
-        // A Namespace is in itself, so that a Role inside it can speak of it (as upstream).
-        let one = || {
+        // As upstream, a Namespace counts as being inside itself, so that a Role in it can grant
+        // access to it.
+        let selected_name = || {
             let terms = field_selector.filter(|_| matches!(verb, "list" | "watch"))?;
             FieldSelector::parse(kind, terms).ok()?.name().filter(|name| !name.is_empty()).map(str::to_owned)
         };
@@ -49,13 +49,14 @@ impl ResourceAttributes {
             subresource: path.subresource.clone().unwrap_or_default(),
             namespace: namespace.clone().unwrap_or_default(),
             // `kubectl wait` and `get NAME -w` list and watch one object, which a rule with `resourceNames` may allow.
-            name: path.name.clone().or_else(one).unwrap_or_default(),
+            name: path.name.clone().or_else(selected_name).unwrap_or_default(),
             field_selector: field_selector.unwrap_or_default().to_owned(),
         }
     }
 
-    /// Of a resource that is not served, such as one of a CustomResourceDefinition, from a path as rules see it.
-    pub(crate) fn of_unserved(verb: Verb, path: &str) -> Option<Self> {
+    /// Derives attributes from the path of a resource that is not served, such as a custom
+    /// resource.
+    pub(crate) fn from_unserved_path(verb: Verb, path: &str) -> Option<Self> {
         let segments: Vec<&str> = path.split('/').collect();
         let (group, rest) = match segments.as_slice() {
             ["", "api", _, rest @ ..] => ("", rest),
@@ -83,30 +84,30 @@ impl ResourceAttributes {
         })
     }
 
-    /// `pods`, or `pods/log`: how rules name it.
+    /// Returns the resource as RBAC rules name it, such as `pods` or `pods/log`.
     pub(crate) fn full_resource(&self) -> String {
         if self.subresource.is_empty() { self.resource.clone() } else { format!("{}/{}", self.resource, self.subresource) }
     }
 }
 
 impl Attributes {
-    /// The 403 for somebody whom nothing allows this.
-    pub(crate) fn refusal(&self, identity: &Identity) -> Status {
-        let asked = match self {
+    /// Builds the 403 status that denies this action to `identity`.
+    pub(crate) fn forbidden_status(&self, identity: &Identity) -> Status {
+        let attributes = match self {
             Attributes::Path { verb, path } => return Status::forbidden_path(&identity.user, verb, path),
-            Attributes::Resource(asked) => asked,
+            Attributes::Resource(attributes) => attributes,
         };
-        let ResourceAttributes { verb, group, resource, namespace, name, .. } = asked;
+        let ResourceAttributes { verb, group, resource, namespace, name, .. } = attributes;
         let qualified = if group.is_empty() { resource.clone() } else { format!("{resource}.{group}") };
         let subject = if name.is_empty() { qualified } else { format!("{qualified} {name:?}") };
-        let place = if namespace.is_empty() { "at the cluster scope".to_owned() } else { format!("in the namespace {namespace:?}") };
+        let scope = if namespace.is_empty() { "at the cluster scope".to_owned() } else { format!("in the namespace {namespace:?}") };
         let mut status = Status::failure(
             403,
             "Forbidden",
             format!(
-                "{subject} is forbidden: User {:?} cannot {verb} resource {:?} in API group {group:?} {place}",
+                "{subject} is forbidden: User {:?} cannot {verb} resource {:?} in API group {group:?} {scope}",
                 identity.user,
-                asked.full_resource()
+                attributes.full_resource()
             ),
         );
         status.details = Some(Details { name: name.clone(), group: group.clone(), kind: resource.clone(), ..Details::default() });
@@ -121,7 +122,7 @@ mod tests {
     use crate::request::path::{Target, parse};
 
     #[test]
-    fn table_of_refusals() {
+    fn formats_forbidden_messages() {
         let eve = Identity::new("eve", &[]);
         let cases = [
             (
@@ -144,7 +145,7 @@ mod tests {
         ];
         for (path, expected) in cases {
             let Target::Resource(resource) = parse(path) else { panic!("{path}") };
-            let status = Attributes::Resource(ResourceAttributes::of("get", &resource, None)).refusal(&eve);
+            let status = Attributes::Resource(ResourceAttributes::new("get", &resource, None)).forbidden_status(&eve);
             assert_eq!((status.code, status.message.as_str()), (403, expected));
             assert_eq!(status.details.unwrap().kind, resource.kind.plural);
         }
@@ -166,13 +167,13 @@ mod tests {
             ),
         ];
         for (verb, path, expected) in unserved {
-            let asked = ResourceAttributes::of_unserved(verb, path).unwrap();
-            assert_eq!(Attributes::Resource(asked).refusal(&eve).message, expected);
+            let attributes = ResourceAttributes::from_unserved_path(verb, path).unwrap();
+            assert_eq!(Attributes::Resource(attributes).forbidden_status(&eve).message, expected);
         }
         for path in ["/apis/example.com/v1", "/metrics", "//api/v1/things"] {
-            assert_eq!(ResourceAttributes::of_unserved(Verb::Create, path), None, "{path}");
+            assert_eq!(ResourceAttributes::from_unserved_path(Verb::Create, path), None, "{path}");
         }
         let path = Attributes::Path { verb: "get".into(), path: "/metrics".into() };
-        assert_eq!(path.refusal(&eve).message, "forbidden: User \"eve\" cannot get path \"/metrics\"");
+        assert_eq!(path.forbidden_status(&eve).message, "forbidden: User \"eve\" cannot get path \"/metrics\"");
     }
 }

@@ -98,14 +98,14 @@ fn grants() -> impl Iterator<Item = Grant> {
 fn components() -> Vec<Grant> {
     let volumes = vec![
         read_and(MODIFY, CORE, &["persistentvolumeclaims", "persistentvolumes"]),
-        Rule::of(READ, &["storage.k8s.io"], &["storageclasses"]),
+        Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
     ];
     // With `--authentication-kubeconfig` both look for this ConfigMap. It may be absent, but a 403
     // makes kube-controller-manager exit.
     let authentication = Grant::new(
         "extension-apiserver-authentication-reader",
         vec![user(MANAGER), user(SCHEDULER)],
-        vec![restrict(Rule::of(READ, CORE, &["configmaps"]), &["extension-apiserver-authentication"])],
+        vec![restrict(Rule::new(READ, CORE, &["configmaps"]), &["extension-apiserver-authentication"])],
     );
     vec![
         Grant::new(SCHEDULER, vec![user(SCHEDULER)], scheduler_rules()),
@@ -119,16 +119,16 @@ fn components() -> Vec<Grant> {
 
 fn scheduler_rules() -> Vec<Rule> {
     vec![
-        Rule::of(READ, CORE, &["namespaces", "nodes", "persistentvolumeclaims", "persistentvolumes", "replicationcontrollers", "services"]),
-        Rule::of(READ, &["apps"], &["replicasets", "statefulsets"]),
-        Rule::of(READ, &["policy"], &["poddisruptionbudgets"]),
-        Rule::of(READ, &["storage.k8s.io"], &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
-        Rule::of(READ, &["resource.k8s.io"], &["deviceclasses", "resourceslices"]),
+        Rule::new(READ, CORE, &["namespaces", "nodes", "persistentvolumeclaims", "persistentvolumes", "replicationcontrollers", "services"]),
+        Rule::new(READ, &["apps"], &["replicasets", "statefulsets"]),
+        Rule::new(READ, &["policy"], &["poddisruptionbudgets"]),
+        Rule::new(READ, &["storage.k8s.io"], &["csidrivers", "csinodes", "csistoragecapacities", "volumeattachments"]),
+        Rule::new(READ, &["resource.k8s.io"], &["deviceclasses", "resourceslices"]),
         read_and(MODIFY, &["resource.k8s.io"], &["resourceclaims"]),
         read_and(&["delete"], CORE, &["pods"]),
-        Rule::of(&["create"], CORE, &["bindings", "pods/binding"]),
-        Rule::of(MODIFY, CORE, &["pods/status"]),
-        Rule::of(&["create"], COORDINATION, &["leases"]),
+        Rule::new(&["create"], CORE, &["bindings", "pods/binding"]),
+        Rule::new(MODIFY, CORE, &["pods/status"]),
+        Rule::new(&["create"], COORDINATION, &["leases"]),
         restrict(read_and(UPDATE, COORDINATION, &["leases"]), &["kube-scheduler"]),
         review_tokens(),
         review_access(),
@@ -138,13 +138,13 @@ fn scheduler_rules() -> Vec<Rule> {
 
 fn manager_rules() -> Vec<Rule> {
     vec![
-        Rule::of(LIST_WATCH, ANY, ANY),
-        Rule::of(&["get"], CORE, &["configmaps", "namespaces"]),
-        Rule::of(&["create", "delete", "get", "update"], CORE, &["secrets"]),
-        Rule::of(&["create", "get", "update"], CORE, &["serviceaccounts"]),
-        Rule::of(&["create"], CORE, &["serviceaccounts/token"]),
-        Rule::of(&["create"], COORDINATION, &["leases"]),
-        restrict(Rule::of(&["get", "update"], COORDINATION, &["leases"]), &["kube-controller-manager"]),
+        Rule::new(LIST_WATCH, ANY, ANY),
+        Rule::new(&["get"], CORE, &["configmaps", "namespaces"]),
+        Rule::new(&["create", "delete", "get", "update"], CORE, &["secrets"]),
+        Rule::new(&["create", "get", "update"], CORE, &["serviceaccounts"]),
+        Rule::new(&["create"], CORE, &["serviceaccounts/token"]),
+        Rule::new(&["create"], COORDINATION, &["leases"]),
+        restrict(Rule::new(&["get", "update"], COORDINATION, &["leases"]), &["kube-controller-manager"]),
         review_tokens(),
         review_access(),
         record_events(),
@@ -156,8 +156,8 @@ fn leader_locking(component: &str) -> Grant {
     let subjects = vec![user(&format!("system:{component}")), service_account(component)];
     let rules = vec![
         read_and(&["create", "update"], COORDINATION, &["leases"]),
-        Rule::of(&["watch"], CORE, &["configmaps"]),
-        restrict(Rule::of(&["get", "update"], CORE, &["configmaps"]), &[component]),
+        Rule::new(&["watch"], CORE, &["configmaps"]),
+        restrict(Rule::new(&["get", "update"], CORE, &["configmaps"]), &[component]),
     ];
     Grant::new(&format!("system::leader-locking-{component}"), subjects, rules).in_namespace(SYSTEM)
 }
@@ -165,30 +165,30 @@ fn leader_locking(component: &str) -> Grant {
 fn workload_controllers() -> Vec<Grant> {
     let jobs = vec![
         read_and(MODIFY, BATCH, &["jobs"]),
-        Rule::of(UPDATE, BATCH, &["jobs/status"]),
-        Rule::of(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
+        Rule::new(UPDATE, BATCH, &["jobs/status"]),
+        Rule::new(&["create", "delete", "list", "patch", "watch"], CORE, &["pods"]),
         record_events(),
     ];
     let cron_jobs = vec![
         read_and(UPDATE, BATCH, &["cronjobs"]),
-        Rule::of(UPDATE, BATCH, &["cronjobs/status"]),
+        Rule::new(UPDATE, BATCH, &["cronjobs/status"]),
         read_and(&["create", "delete", "patch", "update"], BATCH, &["jobs"]),
-        Rule::of(&["delete", "list", "watch"], CORE, &["pods"]),
+        Rule::new(&["delete", "list", "watch"], CORE, &["pods"]),
         record_events(),
     ];
     let disruptions = vec![
-        Rule::of(READ, &["policy"], &["poddisruptionbudgets"]),
-        Rule::of(UPDATE, &["policy"], &["poddisruptionbudgets/status"]),
-        Rule::of(READ, &["apps"], &["deployments", "replicasets", "statefulsets"]),
-        Rule::of(READ, CORE, &["replicationcontrollers"]),
-        Rule::of(&["get"], ANY, &["*/scale"]),
-        Rule::of(MODIFY, CORE, &["pods/status"]),
+        Rule::new(READ, &["policy"], &["poddisruptionbudgets"]),
+        Rule::new(UPDATE, &["policy"], &["poddisruptionbudgets/status"]),
+        Rule::new(READ, &["apps"], &["deployments", "replicasets", "statefulsets"]),
+        Rule::new(READ, CORE, &["replicationcontrollers"]),
+        Rule::new(&["get"], ANY, &["*/scale"]),
+        Rule::new(MODIFY, CORE, &["pods/status"]),
         record_events(),
     ];
     let pods = vec![
-        Rule::of(&["delete", "list", "watch"], CORE, &["pods"]),
-        Rule::of(&["patch"], CORE, &["pods/status"]),
-        Rule::of(READ, CORE, &["nodes"]),
+        Rule::new(&["delete", "list", "watch"], CORE, &["pods"]),
+        Rule::new(&["patch"], CORE, &["pods/status"]),
+        Rule::new(READ, CORE, &["nodes"]),
     ];
     vec![
         Grant::for_controller("job-controller", jobs),
@@ -202,22 +202,22 @@ fn workload_controllers() -> Vec<Grant> {
 fn cluster_controllers() -> Vec<Grant> {
     let namespaces = vec![
         read_and(&["delete"], CORE, &["namespaces"]),
-        Rule::of(UPDATE, CORE, &["namespaces/finalize", "namespaces/status"]),
+        Rule::new(UPDATE, CORE, &["namespaces/finalize", "namespaces/status"]),
         read_and(&["delete", "deletecollection"], ANY, ANY),
     ];
     let nodes = vec![
         read_and(&["delete", "patch", "update"], CORE, &["nodes"]),
         read_and(&["delete"], CORE, &["pods"]),
-        Rule::of(MODIFY, CORE, &["nodes/status", "pods/status"]),
+        Rule::new(MODIFY, CORE, &["nodes/status", "pods/status"]),
         record_events(),
     ];
-    let quotas = vec![Rule::of(LIST_WATCH, ANY, ANY), Rule::of(UPDATE, CORE, &["resourcequotas/status"]), record_events()];
+    let quotas = vec![Rule::new(LIST_WATCH, ANY, ANY), Rule::new(UPDATE, CORE, &["resourcequotas/status"]), record_events()];
     let aggregation = vec![read_and(&["escalate", "patch", "update"], &[GROUP], &["clusterroles"])];
     vec![
         Grant::for_controller("generic-garbage-collector", vec![read_and(&["delete", "patch", "update"], ANY, ANY), record_events()]),
         Grant::for_controller("namespace-controller", namespaces),
         Grant::for_controller("node-controller", nodes),
-        Grant::for_controller("ttl-controller", vec![Rule::of(&["list", "patch", "update", "watch"], CORE, &["nodes"]), record_events()]),
+        Grant::for_controller("ttl-controller", vec![Rule::new(&["list", "patch", "update", "watch"], CORE, &["nodes"]), record_events()]),
         Grant::for_controller("resourcequota-controller", quotas),
         Grant::for_controller("clusterrole-aggregation-controller", aggregation),
     ]
@@ -226,7 +226,7 @@ fn cluster_controllers() -> Vec<Grant> {
 fn endpoint_controllers() -> Vec<Grant> {
     let grant = |name: &str, inputs: &[&str], group: &str, output: &str| {
         let write = read_and(&["create", "delete", "update"], &[group], &[output]);
-        Grant::for_controller(name, vec![Rule::of(READ, CORE, inputs), write, record_events()])
+        Grant::for_controller(name, vec![Rule::new(READ, CORE, inputs), write, record_events()])
     };
     vec![
         grant("endpoint-controller", &["pods", "services"], "", "endpoints"),
@@ -237,16 +237,16 @@ fn endpoint_controllers() -> Vec<Grant> {
 
 fn volume_controllers() -> Vec<Grant> {
     let (claims, volumes) = (&["persistentvolumeclaims"], &["persistentvolumes"]);
-    let read_pods = || Rule::of(READ, CORE, &["pods"]);
+    let read_pods = || Rule::new(READ, CORE, &["pods"]);
     let binder = vec![
         read_and(&["create", "delete", "update"], CORE, volumes),
         read_and(UPDATE, CORE, claims),
-        Rule::of(UPDATE, CORE, &["persistentvolumeclaims/status", "persistentvolumes/status"]),
+        Rule::new(UPDATE, CORE, &["persistentvolumeclaims/status", "persistentvolumes/status"]),
         read_and(&["create", "delete"], CORE, &["pods"]),
-        Rule::of(READ, &["storage.k8s.io"], &["storageclasses"]),
-        Rule::of(LIST_WATCH, CORE, &["nodes"]),
-        Rule::of(&["get"], CORE, &["services"]),
-        Rule::of(&["watch"], CORE, &["events"]),
+        Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
+        Rule::new(LIST_WATCH, CORE, &["nodes"]),
+        Rule::new(&["get"], CORE, &["services"]),
+        Rule::new(&["watch"], CORE, &["events"]),
         record_events(),
     ];
     vec![
@@ -262,32 +262,32 @@ fn credential_controllers() -> Vec<Grant> {
     let signers = ["kubernetes.io/kube-apiserver-client", kubelet_client, "kubernetes.io/kubelet-serving", "kubernetes.io/legacy-unknown"];
     let certificates = vec![
         read_and(&["delete"], CERTIFICATES, &["certificatesigningrequests"]),
-        Rule::of(UPDATE, CERTIFICATES, &["certificatesigningrequests/approval", "certificatesigningrequests/status"]),
-        restrict(Rule::of(&["approve"], CERTIFICATES, &["signers"]), &[kubelet_client]),
-        restrict(Rule::of(&["sign"], CERTIFICATES, &["signers"]), &signers),
+        Rule::new(UPDATE, CERTIFICATES, &["certificatesigningrequests/approval", "certificatesigningrequests/status"]),
+        restrict(Rule::new(&["approve"], CERTIFICATES, &["signers"]), &[kubelet_client]),
+        restrict(Rule::new(&["sign"], CERTIFICATES, &["signers"]), &signers),
         review_access(),
         record_events(),
     ];
     let legacy_tokens = vec![
-        restrict(Rule::of(&["get"], CORE, &["configmaps"]), &["kube-apiserver-legacy-service-account-token-tracking"]),
-        Rule::of(&["delete", "patch"], CORE, &["secrets"]),
+        restrict(Rule::new(&["get"], CORE, &["configmaps"]), &["kube-apiserver-legacy-service-account-token-tracking"]),
+        Rule::new(&["delete", "patch"], CORE, &["secrets"]),
     ];
     let cluster_info =
-        vec![Rule::of(READ, CORE, &["configmaps"]), restrict(Rule::of(UPDATE, CORE, &["configmaps"]), &["cluster-info"]), record_events()];
+        vec![Rule::new(READ, CORE, &["configmaps"]), restrict(Rule::new(UPDATE, CORE, &["configmaps"]), &["cluster-info"]), record_events()];
     vec![
         Grant::for_controller("certificate-controller", certificates),
-        Grant::for_controller("root-ca-cert-publisher", vec![Rule::of(&["create", "update"], CORE, &["configmaps"]), record_events()]),
-        Grant::for_controller("service-account-controller", vec![Rule::of(&["create"], CORE, &["serviceaccounts"]), record_events()]),
+        Grant::for_controller("root-ca-cert-publisher", vec![Rule::new(&["create", "update"], CORE, &["configmaps"]), record_events()]),
+        Grant::for_controller("service-account-controller", vec![Rule::new(&["create"], CORE, &["serviceaccounts"]), record_events()]),
         Grant::for_controller("legacy-service-account-token-cleaner", legacy_tokens),
         Grant::for_controller("bootstrap-signer", cluster_info).in_namespace("kube-public"),
-        Grant::for_controller("bootstrap-signer", vec![Rule::of(READ, CORE, &["secrets"])]).in_namespace(SYSTEM),
+        Grant::for_controller("bootstrap-signer", vec![Rule::new(READ, CORE, &["secrets"])]).in_namespace(SYSTEM),
         Grant::for_controller("token-cleaner", vec![read_and(&["delete"], CORE, &["secrets"]), record_events()]).in_namespace(SYSTEM),
     ]
 }
 
 /// Allows get, list and watch in addition to `verbs`.
 fn read_and(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Rule {
-    Rule::of(&[READ, verbs].concat(), groups, resources)
+    Rule::new(&[READ, verbs].concat(), groups, resources)
 }
 
 /// Restricts a rule to the objects with these names.
@@ -296,15 +296,15 @@ fn restrict(rule: Rule, names: &[&str]) -> Rule {
 }
 
 fn record_events() -> Rule {
-    Rule::of(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"])
+    Rule::new(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"])
 }
 
 fn review_tokens() -> Rule {
-    Rule::of(&["create"], &["authentication.k8s.io"], &["tokenreviews"])
+    Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"])
 }
 
 fn review_access() -> Rule {
-    Rule::of(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"])
+    Rule::new(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"])
 }
 
 fn user(name: &str) -> Value {

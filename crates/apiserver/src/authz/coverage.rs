@@ -1,91 +1,95 @@
-//! Whether somebody who holds some rules may hand out others (upstream's escalation check).
+//! Computes which requested permissions are not covered by the rules a user holds.
 //!
-//! In: rules held, rules wanted. Out: what is wanted and not held, verb by verb. Never: more work than the named bound; beyond it nothing
-//! counts as covered.
+//! Used by the escalation check. The work is bounded by `MAX_SINGLE_PERMISSIONS`; larger requests
+//! count as not covered.
 
 use std::collections::BTreeMap;
 
-use piecework_api::status::MAXIMUM_SHOWN_BYTES;
+use piecework_api::status::MAX_ECHOED_BYTES;
 
 use super::{
     Rule,
-    rule::{covers_path, covers_resource, has},
+    rule::{covers_path, covers_resource, matches_any},
 };
 
-/// Most single permissions (verb, group, resource and name, or verb and path) that one change of a role is taken apart into.
+/// Maximum number of single permissions (verb, group, resource and name, or verb and path) that a
+/// role is expanded into.
 pub const MAX_SINGLE_PERMISSIONS: usize = 20_000;
 
-/// What is missing.
+/// The result of a coverage check.
 pub(super) enum Missing {
     Rules(Vec<Rule>),
     TooMany,
 }
 
-/// The parts of `wanted` that no single rule of `held` covers; those that differ only in their verb come together.
-pub(super) fn missing(held: &[Rule], wanted: &[Rule]) -> Missing {
-    if wanted.iter().map(weight).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
+/// Returns the permissions in `requested` that no rule in `held` covers. Permissions that differ
+/// only by verb are merged.
+pub(super) fn find_missing(held: &[Rule], requested: &[Rule]) -> Missing {
+    if requested.iter().map(weight).fold(0, usize::saturating_add) > MAX_SINGLE_PERMISSIONS {
         return Missing::TooMany;
     }
-    let mut left: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
-    for part in wanted.iter().flat_map(single_permissions) {
-        if !held.iter().any(|rule| covers(rule, &part)) {
-            let key = Rule { verbs: Vec::new(), ..part.clone() };
-            let verbs = left.entry(key).or_default();
-            if !verbs.contains(&part.verbs[0]) {
-                verbs.extend(part.verbs);
+    let mut uncovered: BTreeMap<Rule, Vec<String>> = BTreeMap::new();
+    for permission in requested.iter().flat_map(single_permissions) {
+        if !held.iter().any(|rule| covers(rule, &permission)) {
+            let key = Rule { verbs: Vec::new(), ..permission.clone() };
+            let verbs = uncovered.entry(key).or_default();
+            if !verbs.contains(&permission.verbs[0]) {
+                verbs.extend(permission.verbs);
             }
         }
     }
-    Missing::Rules(left.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
+    Missing::Rules(uncovered.into_iter().map(|(rule, verbs)| Rule { verbs, ..rule }).collect())
 }
 
-/// How many single permissions a rule has. Each is a copy of its texts, so those of a rule with long ones count as several.
+/// Counts the single permissions in `rule`. Each one copies the rule's strings, so long strings
+/// count several times.
 fn weight(rule: &Rule) -> usize {
     let product = |factors: &[usize]| factors.iter().copied().fold(1, usize::saturating_mul);
-    let texts = [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls];
-    let longest = texts.into_iter().flatten().map(String::len).max().unwrap_or(0);
+    let values = [&rule.verbs, &rule.api_groups, &rule.resources, &rule.resource_names, &rule.non_resource_urls];
+    let longest = values.into_iter().flatten().map(String::len).max().unwrap_or(0);
     let targets = product(&[rule.api_groups.len(), rule.resources.len(), rule.resource_names.len().max(1)]);
-    product(&[rule.verbs.len(), targets.saturating_add(rule.non_resource_urls.len()), 1 + longest / MAXIMUM_SHOWN_BYTES])
+    product(&[rule.verbs.len(), targets.saturating_add(rule.non_resource_urls.len()), 1 + longest / MAX_ECHOED_BYTES])
 }
 
 fn single_permissions(rule: &Rule) -> Vec<Rule> {
     let mut parts = Vec::new();
-    let one = |text: &String| vec![text.clone()];
+    let singleton = |value: &String| vec![value.clone()];
     for verb in &rule.verbs {
         for group in &rule.api_groups {
             for resource in &rule.resources {
-                let part = Rule { verbs: one(verb), api_groups: one(group), resources: one(resource), ..Rule::default() };
+                let permission = Rule { verbs: singleton(verb), api_groups: singleton(group), resources: singleton(resource), ..Rule::default() };
                 if rule.resource_names.is_empty() {
-                    parts.push(part);
+                    parts.push(permission);
                 } else {
-                    parts.extend(rule.resource_names.iter().map(|name| Rule { resource_names: one(name), ..part.clone() }));
+                    parts.extend(rule.resource_names.iter().map(|name| Rule { resource_names: singleton(name), ..permission.clone() }));
                 }
             }
         }
-        parts.extend(rule.non_resource_urls.iter().map(|url| Rule { verbs: one(verb), non_resource_urls: one(url), ..Rule::default() }));
+        parts.extend(rule.non_resource_urls.iter().map(|url| Rule { verbs: singleton(verb), non_resource_urls: singleton(url), ..Rule::default() }));
     }
     parts
 }
 
-/// `part` is a single permission.
-fn covers(held: &Rule, part: &Rule) -> bool {
-    let every = |own: &[String], wanted: &[String]| wanted.iter().all(|text| has(own, text));
-    if !every(&held.verbs, &part.verbs) {
+/// Returns whether `held` covers a single permission.
+fn covers(held: &Rule, permission: &Rule) -> bool {
+    let covers_all = |granted: &[String], requested: &[String]| requested.iter().all(|value| matches_any(granted, value));
+    if !covers_all(&held.verbs, &permission.verbs) {
         return false;
     }
-    if let [url] = part.non_resource_urls.as_slice() {
-        return held.non_resource_urls.iter().any(|own| covers_path(own, url));
+    if let [url] = permission.non_resource_urls.as_slice() {
+        return held.non_resource_urls.iter().any(|granted| covers_path(granted, url));
     }
-    let resources = part.resources.iter().all(|wanted| {
-        let (resource, subresource) = wanted.split_once('/').unwrap_or((wanted, ""));
-        held.resources.iter().any(|own| own == wanted || covers_resource(own, resource, subresource))
+    let resources = permission.resources.iter().all(|requested| {
+        let (resource, subresource) = requested.split_once('/').unwrap_or((requested, ""));
+        held.resources.iter().any(|granted| granted == requested || covers_resource(granted, resource, subresource))
     });
     let names = held.resource_names.is_empty()
-        || (!part.resource_names.is_empty() && part.resource_names.iter().all(|name| held.resource_names.contains(name)));
-    every(&held.api_groups, &part.api_groups) && resources && names
+        || (!permission.resource_names.is_empty() && permission.resource_names.iter().all(|name| held.resource_names.contains(name)));
+    covers_all(&held.api_groups, &permission.api_groups) && resources && names
 }
 
-/// `{APIGroups:["batch"], Resources:["jobs"], Verbs:["get" "list"]}`: how upstream writes a rule in messages.
+/// Formats a rule as upstream messages do: `{APIGroups:["batch"], Resources:["jobs"], Verbs:["get"
+/// "list"]}`.
 pub(super) fn describe(rule: &Rule) -> String {
     let parts = [
         ("APIGroups", &rule.api_groups),
@@ -94,33 +98,33 @@ pub(super) fn describe(rule: &Rule) -> String {
         ("NonResourceURLs", &rule.non_resource_urls),
         ("Verbs", &rule.verbs),
     ];
-    let texts: Vec<String> =
-        parts.iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| format!("{name}:{}", quoted(list))).collect();
-    format!("{{{}}}", texts.join(", "))
+    let values: Vec<String> =
+        parts.iter().filter(|(_, list)| !list.is_empty()).map(|(name, list)| format!("{name}:{}", quote_list(list))).collect();
+    format!("{{{}}}", values.join(", "))
 }
 
-/// `["a" "b"]`
-pub(super) fn quoted(list: &[String]) -> String {
-    let texts: Vec<String> = list.iter().map(|text| format!("{text:?}")).collect();
-    format!("[{}]", texts.join(" "))
+/// Formats a list like Go's `%q`: `["a" "b"]`.
+pub(super) fn quote_list(list: &[String]) -> String {
+    let values: Vec<String> = list.iter().map(|value| format!("{value:?}")).collect();
+    format!("[{}]", values.join(" "))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn left(held: &[Rule], wanted: &[Rule]) -> String {
-        match missing(held, wanted) {
+    fn describe_missing(held: &[Rule], requested: &[Rule]) -> String {
+        match find_missing(held, requested) {
             Missing::Rules(rules) => rules.iter().map(describe).collect::<Vec<_>>().join(" "),
             Missing::TooMany => "too many".into(),
         }
     }
 
     #[test]
-    fn table_of_covers() {
-        let rule = Rule::of;
+    fn reports_uncovered_permissions() {
+        let rule = Rule::new;
         let named = |name: &str| Rule { resource_names: vec![name.into()], ..rule(&["get"], &[""], &["pods"]) };
-        let path = |url: &str| Rule::of_paths(&["get"], &[url]);
+        let path = |url: &str| Rule::for_paths(&["get"], &[url]);
         let cases = [
             (rule(&["get", "list"], &[""], &["pods"]), rule(&["get"], &[""], &["pods"]), ""),
             (
@@ -144,18 +148,18 @@ mod tests {
             (path("/apis/x"), path("/apis/*"), r#"{NonResourceURLs:["/apis/*"], Verbs:["get"]}"#),
             (rule(&["*"], &["*"], &["*"]), path("/version"), r#"{NonResourceURLs:["/version"], Verbs:["get"]}"#),
         ];
-        for (held, wanted, expected) in cases {
-            assert_eq!(left(std::slice::from_ref(&held), std::slice::from_ref(&wanted)), expected, "{held:?} {wanted:?}");
+        for (held, requested, expected) in cases {
+            assert_eq!(describe_missing(std::slice::from_ref(&held), std::slice::from_ref(&requested)), expected, "{held:?} {requested:?}");
         }
-        // Two rules together do what neither does alone.
+        // Coverage can come from several rules combined.
         let (get, list) = (rule(&["get"], &[""], &["pods"]), rule(&["list"], &[""], &["pods"]));
-        assert_eq!(left(&[get, list], &[rule(&["get", "list"], &[""], &["pods"])]), "");
+        assert_eq!(describe_missing(&[get, list], &[rule(&["get", "list"], &[""], &["pods"])]), "");
     }
 
     #[test]
     fn work_is_bounded() {
         let many: Vec<String> = (0..1000).map(|n| n.to_string()).collect();
-        let wanted = Rule { verbs: many.clone(), api_groups: many.clone(), resources: many, ..Rule::default() };
-        assert_eq!(left(&[Rule::everything()], &[wanted]), "too many");
+        let requested = Rule { verbs: many.clone(), api_groups: many.clone(), resources: many, ..Rule::default() };
+        assert_eq!(describe_missing(&[Rule::all_resources()], &[requested]), "too many");
     }
 }

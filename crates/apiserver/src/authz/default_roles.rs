@@ -1,7 +1,7 @@
-//! Roles and bindings that every cluster has (upstream's bootstrap policy, for what exists here).
+//! The default roles and bindings: upstream's bootstrap policy, restricted to the resources served
+//! here.
 //!
-//! In: nothing. Out: objects. Never: a right for somebody who is not known, beyond `system:public-info-viewer` and the
-//! public description of the cluster.
+//! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
 use piecework_api::{bootstrap_token, certificates::NODES};
 use piecework_json::{Value, json};
@@ -14,19 +14,19 @@ const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "updat
 const ALL_VERBS: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const CERTIFICATES: &str = "certificates.k8s.io";
-/// While it is "true", rules and subjects that went missing come back at start.
+/// While this annotation is "true", missing rules and subjects are restored at startup.
 pub(crate) const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// All ClusterRoles; sums of others without their rules.
+/// Returns the default ClusterRoles. Aggregated roles have no rules yet.
 pub(crate) fn cluster_roles() -> Vec<Value> {
     let mut roles = vec![
-        role("cluster-admin", vec![Rule::everything(), Rule::every_path()]),
-        role("system:discovery", vec![Rule::of_paths(&["get"], DISCOVERY)]),
-        role("system:public-info-viewer", vec![Rule::of_paths(&["get"], &["/healthz", "/livez", "/readyz", "/version", "/version/"])]),
-        role("system:monitoring", vec![Rule::of_paths(&["get"], MONITORING)]),
+        role("cluster-admin", vec![Rule::all_resources(), Rule::all_paths()]),
+        role("system:discovery", vec![Rule::for_paths(&["get"], DISCOVERY)]),
+        role("system:public-info-viewer", vec![Rule::for_paths(&["get"], &["/healthz", "/livez", "/readyz", "/version", "/version/"])]),
+        role("system:monitoring", vec![Rule::for_paths(&["get"], MONITORING)]),
         role(
             "system:service-account-issuer-discovery",
-            vec![Rule::of_paths(
+            vec![Rule::for_paths(
                 &["get"],
                 &["/.well-known/openid-configuration", "/.well-known/openid-configuration/", "/openid/v1/jwks", "/openid/v1/jwks/"],
             )],
@@ -34,41 +34,41 @@ pub(crate) fn cluster_roles() -> Vec<Value> {
         role(
             "system:basic-user",
             vec![
-                Rule::of(&["create"], &["authorization.k8s.io"], &["selfsubjectaccessreviews", "selfsubjectrulesreviews"]),
-                Rule::of(&["create"], &["authentication.k8s.io"], &["selfsubjectreviews"]),
+                Rule::new(&["create"], &["authorization.k8s.io"], &["selfsubjectaccessreviews", "selfsubjectrulesreviews"]),
+                Rule::new(&["create"], &["authentication.k8s.io"], &["selfsubjectreviews"]),
             ],
         ),
         role(
             "system:auth-delegator",
             vec![
-                Rule::of(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
-                Rule::of(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"]),
+                Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
+                Rule::new(&["create"], &["authorization.k8s.io"], &["subjectaccessreviews"]),
             ],
         ),
-        role("system:node", node()),
+        role("system:node", node_rules()),
         role(
             "system:node-bootstrapper",
-            vec![Rule::of(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"])],
+            vec![Rule::new(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"])],
         ),
-        request_role("nodeclient"),
-        request_role("selfnodeclient"),
-        request_role("selfnodeserver"),
-        approver("kube-apiserver-client"),
-        approver("kube-apiserver-client-kubelet"),
-        approver("kubelet-serving"),
-        approver("legacy-unknown"),
-        sum("admin", "admin", None),
-        sum("edit", "edit", Some("admin")),
-        sum("view", "view", Some("edit")),
-        part("admin", admin()),
-        part("edit", edit()),
-        part("view", view()),
+        csr_role("nodeclient"),
+        csr_role("selfnodeclient"),
+        csr_role("selfnodeserver"),
+        approver_role("kube-apiserver-client"),
+        approver_role("kube-apiserver-client-kubelet"),
+        approver_role("kubelet-serving"),
+        approver_role("legacy-unknown"),
+        aggregated_role("admin", "admin", None),
+        aggregated_role("edit", "edit", Some("admin")),
+        aggregated_role("view", "view", Some("edit")),
+        aggregate_to_role("admin", admin_rules()),
+        aggregate_to_role("edit", edit_rules()),
+        aggregate_to_role("view", view_rules()),
     ];
     roles.extend(control_plane_roles::cluster_roles());
     roles
 }
 
-/// All ClusterRoleBindings.
+/// Returns the default ClusterRoleBindings.
 pub(crate) fn cluster_role_bindings() -> Vec<Value> {
     vec![
         binding("cluster-admin", &["system:masters"]),
@@ -78,16 +78,16 @@ pub(crate) fn cluster_role_bindings() -> Vec<Value> {
         binding("system:monitoring", &["system:monitoring"]),
         binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
         bind("piecework:kubelet-bootstrap", "system:node-bootstrapper", &[bootstrap_token::GROUP]),
-        bind("piecework:node-autoapprove-bootstrap", &request_role_name("nodeclient"), &[bootstrap_token::GROUP]),
-        bind("piecework:node-autoapprove-certificate-rotation", &request_role_name("selfnodeclient"), &[NODES]),
-        bind("piecework:node-autoapprove-serving", &request_role_name("selfnodeserver"), &[NODES]),
+        bind("piecework:node-autoapprove-bootstrap", &csr_role_name("nodeclient"), &[bootstrap_token::GROUP]),
+        bind("piecework:node-autoapprove-certificate-rotation", &csr_role_name("selfnodeclient"), &[NODES]),
+        bind("piecework:node-autoapprove-serving", &csr_role_name("selfnodeserver"), &[NODES]),
     ]
 }
 
-/// Roles and RoleBindings inside namespaces.
-pub(crate) fn in_namespaces() -> Vec<Value> {
-    // Which CA the cluster has is no secret, and signed by every bootstrap token: how a machine finds out that it talks to the right
-    // server.
+/// Returns the default Roles and RoleBindings.
+pub(crate) fn namespaced_objects() -> Vec<Value> {
+    // `cluster-info` publishes the cluster CA, signed with each bootstrap token, so that a joining
+    // node can verify the server.
     let name = "piecework:cluster-info";
     let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "resourceNames": [bootstrap_token::CLUSTER_INFO], "verbs": ["get"]});
     let mut metadata = metadata(name);
@@ -102,20 +102,20 @@ pub(crate) fn in_namespaces() -> Vec<Value> {
     ]
 }
 
-fn request_role_name(what: &str) -> String {
-    format!("system:certificates.k8s.io:certificatesigningrequests:{what}")
+fn csr_role_name(subresource: &str) -> String {
+    format!("system:certificates.k8s.io:certificatesigningrequests:{subresource}")
 }
 
-/// Whose requests are approved by the controller, as far as they are what `what` says.
-fn request_role(what: &str) -> Value {
-    let resource = format!("certificatesigningrequests/{what}");
-    role(&request_role_name(what), vec![Rule::of(&["create"], &[CERTIFICATES], &[&resource])])
+/// Builds the role whose holders get CSRs of type `subresource` approved automatically.
+fn csr_role(subresource: &str) -> Value {
+    let resource = format!("certificatesigningrequests/{subresource}");
+    role(&csr_role_name(subresource), vec![Rule::new(&["create"], &[CERTIFICATES], &[&resource])])
 }
 
-/// Who approves by hand.
-fn approver(signer: &str) -> Value {
+/// Builds the role for manually approving CSRs for `signer`.
+fn approver_role(signer: &str) -> Value {
     let name = format!("kubernetes.io/{signer}");
-    let rule = Rule { resource_names: vec![name], ..Rule::of(&["approve"], &[CERTIFICATES], &["signers"]) };
+    let rule = Rule { resource_names: vec![name], ..Rule::new(&["approve"], &[CERTIFICATES], &["signers"]) };
     role(&format!("system:certificates.k8s.io:{signer}-approver"), vec![rule])
 }
 
@@ -123,59 +123,60 @@ const DISCOVERY: &[&str] =
     &["/api", "/api/*", "/apis", "/apis/*", "/healthz", "/livez", "/openapi", "/openapi/*", "/readyz", "/version", "/version/"];
 const MONITORING: &[&str] = &["/healthz", "/healthz/*", "/livez", "/livez/*", "/metrics", "/metrics/slis", "/readyz", "/readyz/*"];
 
-/// What node agents need. Nobody is bound to it: `nodes` gives each node the part of this that is its own.
-fn node() -> Vec<Rule> {
+/// The permissions of a node agent. The role has no binding: the node authorizer grants each node
+/// its own subset.
+fn node_rules() -> Vec<Rule> {
     vec![
-        Rule::of(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
-        Rule::of(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews", "subjectaccessreviews"]),
-        Rule::of(READ, &[""], &["services"]),
-        Rule::of(READ, &["discovery.k8s.io"], &["endpointslices"]),
-        Rule::of(&["create", "get", "list", "watch", "update", "patch"], &[""], &["nodes"]),
-        Rule::of(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"]),
-        Rule::of(&["patch", "update"], &[""], &["nodes/status"]),
-        Rule::of(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]),
-        Rule::of(READ, &[""], &["pods"]),
-        Rule::of(&["delete"], &[""], &["pods"]),
-        Rule::of(&["patch", "update"], &[""], &["pods/status"]),
-        Rule::of(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
-        Rule::of(&["get"], &[""], &["configmaps", "persistentvolumeclaims", "persistentvolumes", "secrets"]),
-        Rule::of(&["create", "delete", "get", "patch", "update"], &["coordination.k8s.io"], &["leases"]),
+        Rule::new(&["create"], &["authentication.k8s.io"], &["tokenreviews"]),
+        Rule::new(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews", "subjectaccessreviews"]),
+        Rule::new(READ, &[""], &["services"]),
+        Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
+        Rule::new(&["create", "get", "list", "watch", "update", "patch"], &[""], &["nodes"]),
+        Rule::new(&["create", "get", "list", "watch"], &[CERTIFICATES], &["certificatesigningrequests"]),
+        Rule::new(&["patch", "update"], &[""], &["nodes/status"]),
+        Rule::new(&["create", "patch", "update"], &["", "events.k8s.io"], &["events"]),
+        Rule::new(READ, &[""], &["pods"]),
+        Rule::new(&["delete"], &[""], &["pods"]),
+        Rule::new(&["patch", "update"], &[""], &["pods/status"]),
+        Rule::new(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
+        Rule::new(&["get"], &[""], &["configmaps", "persistentvolumeclaims", "persistentvolumes", "secrets"]),
+        Rule::new(&["create", "delete", "get", "patch", "update"], &["coordination.k8s.io"], &["leases"]),
     ]
 }
 
-fn admin() -> Vec<Rule> {
+fn admin_rules() -> Vec<Rule> {
     vec![
-        Rule::of(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews"]),
-        Rule::of(ALL_VERBS, &[GROUP], &["rolebindings", "roles"]),
+        Rule::new(&["create"], &["authorization.k8s.io"], &["localsubjectaccessreviews"]),
+        Rule::new(ALL_VERBS, &[GROUP], &["rolebindings", "roles"]),
     ]
 }
 
-fn edit() -> Vec<Rule> {
+fn edit_rules() -> Vec<Rule> {
     let streams = &["pods/attach", "pods/exec", "pods/portforward", "pods/proxy"];
     vec![
-        Rule::of(READ, &[""], &[streams as &[&str], &["secrets", "services/proxy"]].concat()),
-        Rule::of(&["impersonate"], &[""], &["serviceaccounts"]),
-        Rule::of(WRITE, &[""], &[&["pods"], streams as &[&str]].concat()),
-        Rule::of(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
-        Rule::of(
+        Rule::new(READ, &[""], &[streams as &[&str], &["secrets", "services/proxy"]].concat()),
+        Rule::new(&["impersonate"], &[""], &["serviceaccounts"]),
+        Rule::new(WRITE, &[""], &[&["pods"], streams as &[&str]].concat()),
+        Rule::new(&["create"], &[""], &["pods/eviction", "serviceaccounts/token"]),
+        Rule::new(
             WRITE,
             &[""],
             &["configmaps", "events", "persistentvolumeclaims", "secrets", "serviceaccounts", "services", "services/proxy"],
         ),
-        Rule::of(WRITE, &["batch"], &["cronjobs", "jobs"]),
-        Rule::of(WRITE, &["policy"], &["poddisruptionbudgets"]),
-        Rule::of(ALL_VERBS, &["coordination.k8s.io"], &["leases"]),
+        Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
+        Rule::new(WRITE, &["policy"], &["poddisruptionbudgets"]),
+        Rule::new(ALL_VERBS, &["coordination.k8s.io"], &["leases"]),
         // These kinds have no objects, but `helm uninstall` needs a 404 for them rather than a 403.
-        Rule::of(WRITE, &[""], &["replicationcontrollers"]),
-        Rule::of(WRITE, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
-        Rule::of(WRITE, &["networking.k8s.io"], &["ingresses"]),
-        Rule::of(WRITE, &["resource.k8s.io"], &["resourceclaims"]),
+        Rule::new(WRITE, &[""], &["replicationcontrollers"]),
+        Rule::new(WRITE, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
+        Rule::new(WRITE, &["networking.k8s.io"], &["ingresses"]),
+        Rule::new(WRITE, &["resource.k8s.io"], &["resourceclaims"]),
     ]
 }
 
-fn view() -> Vec<Rule> {
+fn view_rules() -> Vec<Rule> {
     vec![
-        Rule::of(
+        Rule::new(
             READ,
             &[""],
             &[
@@ -189,7 +190,7 @@ fn view() -> Vec<Rule> {
                 "services/status",
             ],
         ),
-        Rule::of(
+        Rule::new(
             READ,
             &[""],
             &[
@@ -203,15 +204,15 @@ fn view() -> Vec<Rule> {
                 "resourcequotas/status",
             ],
         ),
-        Rule::of(READ, &[""], &["namespaces"]),
-        Rule::of(READ, &["discovery.k8s.io"], &["endpointslices"]),
-        Rule::of(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
-        Rule::of(READ, &["policy"], &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
-        // There are none of these, which whoever asks may know.
-        Rule::of(READ, &[""], &["replicationcontrollers"]),
-        Rule::of(READ, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
-        Rule::of(READ, &["networking.k8s.io"], &["ingresses"]),
-        Rule::of(READ, &["resource.k8s.io"], &["resourceclaims"]),
+        Rule::new(READ, &[""], &["namespaces"]),
+        Rule::new(READ, &["discovery.k8s.io"], &["endpointslices"]),
+        Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
+        Rule::new(READ, &["policy"], &["poddisruptionbudgets", "poddisruptionbudgets/status"]),
+        // These kinds have no objects, but viewers should get an empty list rather than a 403.
+        Rule::new(READ, &[""], &["replicationcontrollers"]),
+        Rule::new(READ, &["apps"], &["daemonsets", "deployments", "replicasets", "statefulsets"]),
+        Rule::new(READ, &["networking.k8s.io"], &["ingresses"]),
+        Rule::new(READ, &["resource.k8s.io"], &["resourceclaims"]),
     ]
 }
 
@@ -223,19 +224,20 @@ fn role(name: &str, rules: Vec<Rule>) -> Value {
     json!({"apiVersion": format!("{GROUP}/v1"), "kind": "ClusterRole", "metadata": metadata(name), "rules": rules})
 }
 
-/// The sum of everything labelled for `of`, itself labelled for another sum.
-fn sum(name: &str, of: &str, to: Option<&str>) -> Value {
+/// Builds a role that aggregates all roles labelled for `aggregate` and is itself aggregated into
+/// `parent`.
+fn aggregated_role(name: &str, aggregate: &str, parent: Option<&str>) -> Value {
     let mut role = role(name, Vec::new());
-    role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{of}")): "true"}}]});
-    if let Some(to) = to {
-        role["metadata"]["labels"][format!("{AGGREGATE}{to}")] = json!("true");
+    role["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {(format!("{AGGREGATE}{aggregate}")): "true"}}]});
+    if let Some(parent) = parent {
+        role["metadata"]["labels"][format!("{AGGREGATE}{parent}")] = json!("true");
     }
     role
 }
 
-fn part(of: &str, rules: Vec<Rule>) -> Value {
-    let mut role = role(&format!("system:aggregate-to-{of}"), rules);
-    role["metadata"]["labels"][format!("{AGGREGATE}{of}")] = json!("true");
+fn aggregate_to_role(aggregate: &str, rules: Vec<Rule>) -> Value {
+    let mut role = role(&format!("system:aggregate-to-{aggregate}"), rules);
+    role["metadata"]["labels"][format!("{AGGREGATE}{aggregate}")] = json!("true");
     role
 }
 

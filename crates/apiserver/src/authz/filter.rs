@@ -1,7 +1,7 @@
-//! Asks the rules whether a request may go on.
+//! Authorizes HTTP requests.
 //!
-//! In: a request's identity, target and verb. Out: why it is allowed, or the 403 of spec/api.md 6.8. Never: a rule (those are in `authz`);
-//! a default of "allowed".
+//! Translates a request into attributes for the authorizer and denies it with 403 (spec/api.md 6.8)
+//! unless a rule allows it.
 
 use http::Method;
 use piecework_api::kinds::Kind;
@@ -9,7 +9,7 @@ use piecework_api::kinds::Kind;
 use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{
     authz,
-    error::Outcome,
+    error::ApiResult,
     identity,
     request::{
         RequestInfo,
@@ -18,10 +18,12 @@ use crate::{
     },
 };
 
-/// Subresources that open a stream into a Pod. Reading one is writing too, so a GET needs both verbs.
-const STREAMS: &[&str] = &["exec", "attach", "portforward"];
+/// Subresources that open a stream into a Pod. Streams are writable, so a GET needs both `get` and
+/// `create`.
+const STREAMING_SUBRESOURCES: &[&str] = &["exec", "attach", "portforward"];
 
-/// Why the request may go on. Health is open to everyone who reaches the port.
+/// Returns the reason the request is allowed, or fails with 403. Health endpoints need no
+/// authorization.
 pub(crate) async fn authorize(
     authorizer: &Authorizer,
     request: &RequestInfo,
@@ -29,18 +31,18 @@ pub(crate) async fn authorize(
     verb: Verb,
     method: &Method,
     path: &str,
-) -> Outcome<String> {
-    if matches!(target, Target::Health { .. }) || identity::all_powerful(&request.caller) {
+) -> ApiResult<String> {
+    if matches!(target, Target::Health { .. }) || identity::is_superuser(&request.caller) {
         return Ok(String::new());
     }
-    let asked = match target {
+    let attributes = match target {
         Target::Resource(resource) => {
-            let asked = ResourceAttributes::of(verb.name(), resource, request.query.text("fieldSelector"));
-            if verb == Verb::Get && STREAMS.contains(&asked.subresource.as_str()) {
-                let create = ResourceAttributes { verb: Verb::Create.name().to_owned(), ..asked.clone() };
-                demand(authorizer, request, &Attributes::Resource(create)).await?;
+            let attributes = ResourceAttributes::new(verb.name(), resource, request.query.non_empty("fieldSelector"));
+            if verb == Verb::Get && STREAMING_SUBRESOURCES.contains(&attributes.subresource.as_str()) {
+                let create = ResourceAttributes { verb: Verb::Create.name().to_owned(), ..attributes.clone() };
+                require_allowed(authorizer, request, &Attributes::Resource(create)).await?;
             }
-            Attributes::Resource(asked)
+            Attributes::Resource(attributes)
         }
         Target::CreateOnly { resource, namespace } => Attributes::Resource(ResourceAttributes {
             verb: verb.name().to_owned(),
@@ -50,35 +52,36 @@ pub(crate) async fn authorize(
             ..ResourceAttributes::default()
         }),
         _ => {
-            let canonical = path::canonical(path);
-            // Who may use a resource that is not served hears that it is missing (404), not that it is forbidden.
-            let unserved = if matches!(target, Target::Unknown) { ResourceAttributes::of_unserved(verb, &canonical) } else { None };
-            let asked = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: canonical };
-            if let Some(reason) = authz::allowed(authorizer, &request.caller, &asked).await? {
+            let canonical = path::canonicalize(path);
+            // A caller with permission for an unserved resource gets 404 rather than 403.
+            let unserved = if matches!(target, Target::Unknown) { ResourceAttributes::from_unserved_path(verb, &canonical) } else { None };
+            let attributes = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: canonical };
+            if let Some(reason) = authz::check_access(authorizer, &request.caller, &attributes).await? {
                 return Ok(reason);
             }
             let Some(unserved) = unserved else {
-                let sent = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned() };
-                return Err(sent.refusal(&request.caller).into());
+                let original = Attributes::Path { verb: method.as_str().to_ascii_lowercase(), path: path.to_owned() };
+                return Err(original.forbidden_status(&request.caller).into());
             };
             Attributes::Resource(unserved)
         }
     };
-    demand(authorizer, request, &asked).await
+    require_allowed(authorizer, request, &attributes).await
 }
 
-/// An apply that creates needs the right to create as well as that to patch.
-pub(crate) async fn may_create(
+/// Requires the `create` verb, which an apply needs in addition to `patch` when it creates the
+/// object.
+pub(crate) async fn authorize_create(
     authorizer: &Authorizer,
     request: &RequestInfo,
     kind: &Kind,
     namespace: Option<&str>,
     name: &str,
-) -> Outcome<()> {
-    if identity::all_powerful(&request.caller) {
+) -> ApiResult<()> {
+    if identity::is_superuser(&request.caller) {
         return Ok(());
     }
-    let asked = ResourceAttributes {
+    let attributes = ResourceAttributes {
         verb: Verb::Create.name().to_owned(),
         group: kind.group.to_owned(),
         resource: kind.plural.to_owned(),
@@ -86,12 +89,12 @@ pub(crate) async fn may_create(
         name: name.to_owned(),
         ..ResourceAttributes::default()
     };
-    demand(authorizer, request, &Attributes::Resource(asked)).await.map(|_| ())
+    require_allowed(authorizer, request, &Attributes::Resource(attributes)).await.map(|_| ())
 }
 
-async fn demand(authorizer: &Authorizer, request: &RequestInfo, asked: &Attributes) -> Outcome<String> {
-    match authz::allowed(authorizer, &request.caller, asked).await? {
+async fn require_allowed(authorizer: &Authorizer, request: &RequestInfo, attributes: &Attributes) -> ApiResult<String> {
+    match authz::check_access(authorizer, &request.caller, attributes).await? {
         Some(reason) => Ok(reason),
-        None => Err(asked.refusal(&request.caller).into()),
+        None => Err(attributes.forbidden_status(&request.caller).into()),
     }
 }

@@ -1,58 +1,60 @@
-//! A view of a part of the store that is brought up to date when somebody asks.
+//! Maintains an in-memory view of a store prefix, updated on demand.
 //!
-//! In: a prefix, the store. Out: every entry of the first look, then every change, in order. Never: a task of its own, a view that lacks a
-//! change which was acknowledged before the question: the store hands changes to watchers before it shows their revision. When the watch
-//! overflows, the next question looks at everything again.
+//! Each read drains a watch first, so no background task is needed. The store delivers changes to
+//! watchers before it publishes their revision, so the view includes every write acknowledged
+//! before the read. If the watch overflows, the view is rebuilt from a new list.
 
 use piecework_store::{Entry, Error as StoreError, Watch};
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc::error::TryRecvError};
 
-use crate::{error::Outcome, storage::Storage};
+use crate::{error::ApiResult, storage::Storage};
 
-/// What is built from the entries.
+/// State derived from store entries.
 pub(crate) trait View {
-    /// Forgets everything.
+    /// Removes all state.
     fn clear(&mut self);
-    /// The present state of a key; None: it is gone.
+    /// Records the current entry for `key`. `None` means that it was deleted.
     fn set(&mut self, storage: &Storage, key: &str, entry: Option<&Entry>);
 }
 
-/// One view for all who ask.
+/// A shared view that follows the store.
 pub(crate) struct Follower<V> {
     prefix: String,
-    followed: Mutex<Followed<V>>,
+    state: Mutex<FollowerState<V>>,
 }
 
-struct Followed<V> {
+struct FollowerState<V> {
     watch: Option<Watch>,
     view: V,
 }
 
 impl<V: View + Default> Follower<V> {
     pub(crate) fn new(prefix: &str) -> Self {
-        Follower { prefix: prefix.to_owned(), followed: Mutex::new(Followed { watch: None, view: V::default() }) }
+        Follower { prefix: prefix.to_owned(), state: Mutex::new(FollowerState { watch: None, view: V::default() }) }
     }
 
-    /// The view as it is now.
-    pub(crate) async fn view(&self, storage: &Storage) -> Outcome<MappedMutexGuard<'_, V>> {
-        // Where other servers write to the same store, this waits until their changes are here: many at once, so before the lock.
+    /// Returns the up-to-date view.
+    pub(crate) async fn view(&self, storage: &Storage) -> ApiResult<MappedMutexGuard<'_, V>> {
+        // With a shared store, this waits for other servers' writes to arrive. It runs before the
+        // lock is taken so that callers wait concurrently.
         storage.store.revision().await?;
-        let mut followed = self.followed.lock().await;
-        followed.catch_up(storage, &self.prefix).await?;
-        Ok(MutexGuard::map(followed, |followed| &mut followed.view))
+        let mut state = self.state.lock().await;
+        state.catch_up(storage, &self.prefix).await?;
+        Ok(MutexGuard::map(state, |state| &mut state.view))
     }
 
-    /// Takes in the changes that wait for the next question, and hold their objects meanwhile. An error shows at that question.
-    pub(crate) async fn keep_up(&self, storage: &Storage) {
-        let mut followed = self.followed.lock().await;
-        if followed.watch.is_some() {
-            let _ = followed.catch_up(storage, &self.prefix).await;
+    /// Applies queued changes to release the objects they retain. Errors surface on the next call
+    /// to `view`.
+    pub(crate) async fn refresh(&self, storage: &Storage) {
+        let mut state = self.state.lock().await;
+        if state.watch.is_some() {
+            let _ = state.catch_up(storage, &self.prefix).await;
         }
     }
 }
 
-impl<V: View> Followed<V> {
-    async fn catch_up(&mut self, storage: &Storage, prefix: &str) -> Outcome<()> {
+impl<V: View> FollowerState<V> {
+    async fn catch_up(&mut self, storage: &Storage, prefix: &str) -> ApiResult<()> {
         loop {
             let watch = match &mut self.watch {
                 Some(watch) => watch,
@@ -95,7 +97,7 @@ mod tests {
         time::Duration,
     };
 
-    use piecework_store::{Committed, EmbeddedStore, Held, Page, Revision, Store, Transaction};
+    use piecework_store::{Committed, EmbeddedStore, Usage, Page, Revision, Store, Transaction};
     use tokio::sync::Barrier;
 
     use super::*;
@@ -104,25 +106,25 @@ mod tests {
         authz::rbac::{PREFIX, Rbac},
     };
 
-    /// Tells its revision only when two ask at the same time, once there is a barrier.
-    struct InPairs {
+    /// A store whose `revision` blocks until two callers are waiting, once the barrier is set.
+    struct BarrierStore {
         store: Arc<EmbeddedStore>,
-        two: OnceLock<Barrier>,
+        barrier: OnceLock<Barrier>,
     }
 
     #[async_trait::async_trait]
-    impl Store for InPairs {
+    impl Store for BarrierStore {
         async fn revision(&self) -> Result<Revision, StoreError> {
-            if let Some(two) = self.two.get() {
-                two.wait().await;
+            if let Some(barrier) = self.barrier.get() {
+                barrier.wait().await;
             }
             self.store.revision().await
         }
         async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), StoreError> {
             self.store.get(key).await
         }
-        async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, StoreError> {
-            self.store.list(prefix, start, limit, at).await
+        async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, revision: Option<Revision>) -> Result<Page, StoreError> {
+            self.store.list(prefix, start, limit, revision).await
         }
         async fn commit(&self, transaction: Transaction) -> Result<Committed, StoreError> {
             self.store.commit(transaction).await
@@ -133,8 +135,8 @@ mod tests {
         async fn compact(&self, revision: Revision) -> Result<(), StoreError> {
             self.store.compact(revision).await
         }
-        fn held(&self, directory: &str) -> Held {
-            self.store.held(directory)
+        fn usage(&self, directory: &str) -> Usage {
+            self.store.usage(directory)
         }
         fn size(&self, key: &str) -> usize {
             self.store.size(key)
@@ -142,9 +144,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_another_ones_round_trip() {
+    async fn readers_wait_for_revision_concurrently() {
         let server = crate::tests::server().await;
-        let store = Arc::new(InPairs { store: server.store.clone(), two: OnceLock::new() });
+        let store = Arc::new(BarrierStore { store: server.store.clone(), barrier: OnceLock::new() });
         let options = Options {
             store: store.clone(),
             advertise: String::new(),
@@ -152,12 +154,12 @@ mod tests {
             token_key: server.pki.token_key().unwrap(),
         };
         let api = ApiServer::new(options).await.unwrap();
-        assert!(store.two.set(Barrier::new(2)).is_ok());
+        assert!(store.barrier.set(Barrier::new(2)).is_ok());
         let rules = Follower::<Rbac>::new(PREFIX);
-        let ask = || async { rules.view(&api.storage).await.is_ok() };
-        // Time passes only when everybody waits.
+        let read_view = || async { rules.view(&api.storage).await.is_ok() };
+        // Paused time advances only when all tasks are blocked.
         tokio::time::pause();
-        let both = tokio::time::timeout(Duration::from_secs(1), async { tokio::join!(ask(), ask()) }).await;
-        assert_eq!(both.ok(), Some((true, true)));
+        let results = tokio::time::timeout(Duration::from_secs(1), async { tokio::join!(read_view(), read_view()) }).await;
+        assert_eq!(results.ok(), Some((true, true)));
     }
 }

@@ -1,7 +1,8 @@
-//! `kubectl --as`: acting as somebody else (spec/api.md 4.2, 7).
+//! Handles the `Impersonate-*` headers sent by `kubectl --as` (spec/api.md 4.2, 7).
 //!
-//! In: the caller and the `Impersonate-*` headers. Out: who the request is to be judged as. Never: the headers ignored (the request would
-//! run with more rights than its sender asked for), or honoured for a caller who may not impersonate every part of what they say.
+//! The caller must be allowed to impersonate every part of the requested identity. Otherwise the
+//! request is rejected, since ignoring the headers could run it with more permissions than
+//! intended.
 
 use std::collections::BTreeMap;
 
@@ -13,69 +14,69 @@ use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{
     authn::tokens,
     authz,
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     identity::{ANONYMOUS, AUTHENTICATED, Identity, UNAUTHENTICATED},
 };
 
-/// What the names of all these headers begin with.
-const ALL: &str = "impersonate-";
+/// Common prefix of the impersonation headers.
+const HEADER_PREFIX: &str = "impersonate-";
 const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
-/// Group of the resources that stand for parts of an identity which are no names.
+/// API group of the `uids` and `userextras` resources.
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
-/// The identity that counts, where it is not the caller's own.
-pub(crate) async fn apply(authorizer: &Authorizer, caller: &Identity, headers: &HeaderMap) -> Outcome<Option<Identity>> {
-    let Some(wanted) = requested(headers)? else { return Ok(None) };
-    for asked in permissions(&wanted) {
-        if authz::allowed(authorizer, caller, &asked).await?.is_none() {
-            return Err(asked.refusal(caller).into());
+/// Returns the impersonated identity, or `None` if the request has no impersonation headers.
+pub(crate) async fn apply(authorizer: &Authorizer, caller: &Identity, headers: &HeaderMap) -> ApiResult<Option<Identity>> {
+    let Some(target) = parse_headers(headers)? else { return Ok(None) };
+    for attributes in required_permissions(&target) {
+        if authz::check_access(authorizer, caller, &attributes).await?.is_none() {
+            return Err(attributes.forbidden_status(caller).into());
         }
     }
-    Ok(Some(complete(wanted)))
+    Ok(Some(add_implicit_groups(target)))
 }
 
-/// What the headers say, if they say anything.
-fn requested(headers: &HeaderMap) -> Outcome<Option<Identity>> {
-    if !headers.keys().any(|name| name.as_str().starts_with(ALL)) {
+/// Parses the identity requested by the headers, if any.
+fn parse_headers(headers: &HeaderMap) -> ApiResult<Option<Identity>> {
+    if !headers.keys().any(|name| name.as_str().starts_with(HEADER_PREFIX)) {
         return Ok(None);
     }
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, value) in headers.iter() {
         if let Some(key) = name.as_str().strip_prefix(EXTRA) {
-            let key = percent_decode_str(key).decode_utf8().map_err(|_| unreadable("a key of extra"))?.to_lowercase();
-            extra.entry(key).or_default().push(text(value, "a value of extra")?);
+            let key = percent_decode_str(key).decode_utf8().map_err(|_| invalid_header("an extra key"))?.to_lowercase();
+            extra.entry(key).or_default().push(decode_header(value, "an extra value")?);
         }
     }
-    let groups = headers.get_all(GROUP).iter().map(|value| text(value, "a group")).collect::<Outcome<Vec<_>>>()?;
-    let uid = headers.get(UID).map(|value| text(value, "the uid")).transpose()?.unwrap_or_default();
+    let groups = headers.get_all(GROUP).iter().map(|value| decode_header(value, "a group")).collect::<ApiResult<Vec<_>>>()?;
+    let uid = headers.get(UID).map(|value| decode_header(value, "the uid")).transpose()?.unwrap_or_default();
     let Some(user) = headers.get(USER) else {
         if groups.is_empty() && extra.is_empty() && uid.is_empty() {
             return Ok(None);
         }
         return Err(Status::bad_request("requested groups, uid or extra without impersonating a user").into());
     };
-    let user = text(user, "the name of the user")?;
+    let user = decode_header(user, "the user name")?;
     if user.is_empty() {
-        return Err(unreadable("the name of the user"));
+        return Err(invalid_header("the user name"));
     }
     Ok(Some(Identity { user, groups, uid, extra }))
 }
 
-fn text(value: &HeaderValue, what: &str) -> Outcome<String> {
-    // Names may have other letters than ASCII's, as in certificates.
-    std::str::from_utf8(value.as_bytes()).map(str::to_owned).map_err(|_| unreadable(what))
+fn decode_header(value: &HeaderValue, description: &str) -> ApiResult<String> {
+    // As in certificates, names may contain non-ASCII characters.
+    std::str::from_utf8(value.as_bytes()).map(str::to_owned).map_err(|_| invalid_header(description))
 }
 
-fn unreadable(what: &str) -> Failure {
-    Status::bad_request(format!("{what} to impersonate is empty or not printable")).into()
+fn invalid_header(description: &str) -> ApiError {
+    Status::bad_request(format!("{description} to impersonate is empty or not printable")).into()
 }
 
-/// What the caller must be allowed, part by part.
-fn permissions(wanted: &Identity) -> Vec<Attributes> {
-    let asked = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
+/// Returns the permissions needed to impersonate `target`.
+fn required_permissions(target: &Identity) -> Vec<Attributes> {
+    let attributes = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| {
         Attributes::Resource(ResourceAttributes {
             verb: "impersonate".to_owned(),
             group: group.to_owned(),
@@ -86,33 +87,34 @@ fn permissions(wanted: &Identity) -> Vec<Attributes> {
             ..ResourceAttributes::default()
         })
     };
-    let mut all = vec![match tokens::account_of(&wanted.user) {
-        Some((namespace, name)) => asked("", "serviceaccounts", "", namespace, name),
-        None => asked("", "users", "", "", &wanted.user),
+    let mut required = vec![match tokens::parse_user_name(&target.user) {
+        Some((namespace, name)) => attributes("", "serviceaccounts", "", namespace, name),
+        None => attributes("", "users", "", "", &target.user),
     }];
-    all.extend(wanted.groups.iter().map(|group| asked("", "groups", "", "", group)));
-    if !wanted.uid.is_empty() {
-        all.push(asked(AUTHENTICATION, "uids", "", "", &wanted.uid));
+    required.extend(target.groups.iter().map(|group| attributes("", "groups", "", "", group)));
+    if !target.uid.is_empty() {
+        required.push(attributes(AUTHENTICATION, "uids", "", "", &target.uid));
     }
-    for (key, values) in &wanted.extra {
-        all.extend(values.iter().map(|value| asked(AUTHENTICATION, "userextras", key, "", value)));
+    for (key, values) in &target.extra {
+        required.extend(values.iter().map(|value| attributes(AUTHENTICATION, "userextras", key, "", value)));
     }
-    all
+    required
 }
 
-/// Adds the groups that such a user always has. Who names one of the two that say whether somebody is known means it.
-fn complete(mut wanted: Identity) -> Identity {
-    if wanted.groups.iter().any(|group| group == UNAUTHENTICATED || group == AUTHENTICATED) {
-        return wanted;
+/// Adds the user's implicit groups, unless `system:authenticated` or `system:unauthenticated` was
+/// requested explicitly.
+fn add_implicit_groups(mut target: Identity) -> Identity {
+    if target.groups.iter().any(|group| group == UNAUTHENTICATED || group == AUTHENTICATED) {
+        return target;
     }
-    if wanted.user == ANONYMOUS {
-        wanted.groups.push(UNAUTHENTICATED.to_owned());
-        return wanted;
+    if target.user == ANONYMOUS {
+        target.groups.push(UNAUTHENTICATED.to_owned());
+        return target;
     }
-    if let (Some((namespace, _)), true) = (tokens::account_of(&wanted.user), wanted.groups.is_empty()) {
-        wanted.groups = tokens::groups(namespace);
+    if let (Some((namespace, _)), true) = (tokens::parse_user_name(&target.user), target.groups.is_empty()) {
+        target.groups = tokens::groups(namespace);
     }
-    wanted.known()
+    target.into_authenticated()
 }
 
 #[cfg(test)]
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_of_headers() {
+    fn parses_impersonation_headers() {
         type Case<'a> = (&'a [(&'static str, &'static str)], Result<&'a str, u16>);
         let cases: &[Case<'_>] = &[
             (&[], Ok("")),
@@ -155,23 +157,23 @@ mod tests {
             for (name, value) in *sent {
                 headers.append(*name, value.parse().unwrap());
             }
-            let got = match requested(&headers) {
+            let actual = match parse_headers(&headers) {
                 Ok(None) => Ok(String::new()),
-                Ok(Some(wanted)) => {
-                    let asked: Vec<String> = permissions(&wanted)
+                Ok(Some(target)) => {
+                    let attributes: Vec<String> = required_permissions(&target)
                         .iter()
-                        .map(|asked| match asked {
-                            Attributes::Resource(asked) => format!("{} {}", asked.full_resource(), asked.name),
+                        .map(|attributes| match attributes {
+                            Attributes::Resource(attributes) => format!("{} {}", attributes.full_resource(), attributes.name),
                             Attributes::Path { path, .. } => path.clone(),
                         })
                         .collect();
-                    let identity = complete(wanted);
-                    Ok(format!("{} {}; {}", identity.user, identity.groups.join(","), asked.join(", ")))
+                    let identity = add_implicit_groups(target);
+                    Ok(format!("{} {}; {}", identity.user, identity.groups.join(","), attributes.join(", ")))
                 }
-                Err(Failure::Status(status)) => Err(status.code),
-                Err(Failure::PageNotFound) => Err(404),
+                Err(ApiError::Status(status)) => Err(status.code),
+                Err(ApiError::PageNotFound) => Err(404),
             };
-            assert_eq!(got, expected.map(str::to_owned), "{sent:?}");
+            assert_eq!(actual, expected.map(str::to_owned), "{sent:?}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Who may do what (spec/api.md 7): node rules, then role-based rules; what neither allows is refused.
+//! Authorizes requests with the node authorizer, then RBAC (spec/api.md 7).
 //!
-//! In: an identity and what it asks. Out: why it is allowed, or that it is not. Never: a default of "allowed"; rules older than the last
-//! change that was acknowledged before the question (`follower`).
+//! Requests are denied by default. A decision reflects every write acknowledged before it (see
+//! `follower`).
 
 mod attributes;
 pub(crate) mod control_plane_roles;
@@ -22,8 +22,8 @@ use piecework_api::kinds;
 
 use self::{follower::Follower, node_index::NodeIndex, rbac::Rbac};
 use crate::{
-    error::Outcome,
-    identity::{Identity, all_powerful, node_name},
+    error::ApiResult,
+    identity::{Identity, is_superuser, node_name},
     storage::{Storage, keys},
 };
 
@@ -31,7 +31,7 @@ pub(crate) use attributes::{Attributes, ResourceAttributes};
 pub(crate) use escalation::check as check_escalation;
 pub(crate) use rule::Rule;
 
-/// What the store says about access, kept up to date by the questions themselves.
+/// The RBAC rules and node index, refreshed from the store on each decision.
 pub(crate) struct Authorizer {
     storage: Arc<Storage>,
     rbac: Follower<Rbac>,
@@ -44,35 +44,37 @@ impl Authorizer {
         Authorizer { storage, rbac: Follower::new(rbac::PREFIX), nodes: Follower::new(&pods) }
     }
 
-    /// For now and then: an idle server asks nothing, and would keep thousands of Pods that were deleted since.
-    pub(crate) async fn keep_up(&self) {
-        self.rbac.keep_up(&self.storage).await;
-        self.nodes.keep_up(&self.storage).await;
+    /// Applies queued changes. Called periodically, because an idle server makes no decisions and
+    /// would otherwise retain deleted Pods.
+    pub(crate) async fn refresh(&self) {
+        self.rbac.refresh(&self.storage).await;
+        self.nodes.refresh(&self.storage).await;
     }
 }
 
-/// Why an identity may do something; None: nothing allows it.
-pub(crate) async fn allowed(authorizer: &Authorizer, identity: &Identity, asked: &Attributes) -> Outcome<Option<String>> {
-    if all_powerful(identity) {
+/// Returns the reason the action is allowed, or `None` if it is denied.
+pub(crate) async fn check_access(authorizer: &Authorizer, identity: &Identity, attributes: &Attributes) -> ApiResult<Option<String>> {
+    if is_superuser(identity) {
         return Ok(Some(String::new()));
     }
     if let Some(node) = node_name(identity)
-        && nodes::allowed(authorizer, node, asked).await?
+        && nodes::is_allowed(authorizer, node, attributes).await?
     {
-        return Ok(Some("the node's own, or a node's part in every cluster".to_owned()));
+        return Ok(Some("allowed by the node authorizer".to_owned()));
     }
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.allows(identity, asked))
+    Ok(authorizer.rbac.view(&authorizer.storage).await?.allows(identity, attributes))
 }
 
-/// Every rule that holds for an identity in a namespace ("" : only those that hold everywhere).
-pub(crate) async fn rules_of(authorizer: &Authorizer, identity: &Identity, namespace: &str) -> Outcome<Vec<Rule>> {
-    if all_powerful(identity) {
-        return Ok(vec![Rule::everything(), Rule::every_path()]);
+/// Returns all rules that apply to `identity` in `namespace`. An empty namespace selects only
+/// cluster-wide rules.
+pub(crate) async fn rules_for(authorizer: &Authorizer, identity: &Identity, namespace: &str) -> ApiResult<Vec<Rule>> {
+    if is_superuser(identity) {
+        return Ok(vec![Rule::all_resources(), Rule::all_paths()]);
     }
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.rules_of(identity, namespace))
+    Ok(authorizer.rbac.view(&authorizer.storage).await?.rules_for(identity, namespace))
 }
 
-/// The rules of a role that a binding names; None when there is no such role.
-async fn rules_of_role(authorizer: &Authorizer, kind: &str, namespace: &str, name: &str) -> Outcome<Option<Vec<Rule>>> {
+/// Returns the rules of the role that a binding refers to, or `None` if it does not exist.
+async fn role_rules(authorizer: &Authorizer, kind: &str, namespace: &str, name: &str) -> ApiResult<Option<Vec<Rule>>> {
     Ok(authorizer.rbac.view(&authorizer.storage).await?.role(kind, namespace, name))
 }

@@ -1,122 +1,123 @@
-//! What node agents may do (upstream's node authorizer and NodeRestriction): their own Node and Lease, Pods bound to them, and what those
-//! use.
+//! Authorizes node agents, like upstream's node authorizer and NodeRestriction plugin.
 //!
-//! In: the name of a node, a question, an object that a node writes. Out: allowed or not; what is not allowed here may still be by role.
-//! Never: another node's things.
+//! A node may access its own Node and Lease, the Pods bound to it and the objects those Pods
+//! reference. Requests that are not allowed here fall through to RBAC.
 
 use piecework_api::{
     kinds::{self, Kind},
     meta, node_labels,
-    pod::says_ended,
+    pod::is_terminal_json,
     selector::FieldSelector,
     status::Status,
 };
 use piecework_json::Value;
 
-use super::{Attributes, Authorizer, ResourceAttributes, node_index::Used};
+use super::{Attributes, Authorizer, ResourceAttributes, node_index::ReferenceKind};
 use crate::{
-    error::Outcome,
+    error::ApiResult,
     identity::{Identity, node_name},
     storage::lookup,
     strategy::{KindStrategy, NodeRestriction},
 };
 
-/// Where the Leases of nodes are.
-const LEASES: &str = "kube-node-lease";
+/// The namespace of node Leases.
+const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-pub(super) async fn allowed(authorizer: &Authorizer, node: &str, asked: &Attributes) -> Outcome<bool> {
-    let Attributes::Resource(asked) = asked else { return Ok(false) };
-    Ok(match judge(node, asked) {
-        Judgement::Yes => true,
-        Judgement::No => false,
-        Judgement::IfOwnPod => own_pod(authorizer, node, asked).await?,
-        Judgement::IfUsed(used) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, used, &asked.namespace, &asked.name),
-        Judgement::IfClaimed => match claim_of_volume(authorizer, &asked.name).await? {
+pub(super) async fn is_allowed(authorizer: &Authorizer, node: &str, attributes: &Attributes) -> ApiResult<bool> {
+    let Attributes::Resource(attributes) = attributes else { return Ok(false) };
+    Ok(match decide(node, attributes) {
+        Decision::Allow => true,
+        Decision::NoOpinion => false,
+        Decision::IfOwnPod => is_own_or_missing_pod(authorizer, node, attributes).await?,
+        Decision::IfUsed(kind) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, kind, &attributes.namespace, &attributes.name),
+        Decision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
             None => false,
-            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, Used::Claim, &namespace, &name),
+            Some((namespace, name)) => authorizer.nodes.view(&authorizer.storage).await?.uses(node, ReferenceKind::Claim, &namespace, &name),
         },
     })
 }
 
-/// A Pod that does not exist is nobody's: the node may learn that it is gone.
-async fn own_pod(authorizer: &Authorizer, node: &str, asked: &ResourceAttributes) -> Outcome<bool> {
-    if authorizer.nodes.view(&authorizer.storage).await?.has_pod(node, &asked.namespace, &asked.name) {
+/// Returns whether the Pod is bound to `node` or does not exist. A node is allowed to learn that a
+/// Pod is gone.
+async fn is_own_or_missing_pod(authorizer: &Authorizer, node: &str, attributes: &ResourceAttributes) -> ApiResult<bool> {
+    if authorizer.nodes.view(&authorizer.storage).await?.has_pod(node, &attributes.namespace, &attributes.name) {
         return Ok(true);
     }
     let Some(pods) = kinds::by_kind("v1", "Pod") else { return Ok(false) };
-    Ok(lookup::find(&authorizer.storage, pods, Some(&asked.namespace), &asked.name).await?.is_none())
+    Ok(lookup::find(&authorizer.storage, pods, Some(&attributes.namespace), &attributes.name).await?.is_none())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Judgement {
-    Yes,
-    No,
+enum Decision {
+    Allow,
+    NoOpinion,
     IfOwnPod,
-    IfUsed(Used),
-    /// A PersistentVolume whose claim is used.
+    IfUsed(ReferenceKind),
+    /// Allowed if one of the node's Pods uses the PersistentVolume's claim.
     IfClaimed,
 }
 
-fn judge(node: &str, asked: &ResourceAttributes) -> Judgement {
-    let yes = |holds: bool| if holds { Judgement::Yes } else { Judgement::No };
-    let (verb, own) = (asked.verb.as_str(), asked.name == node);
-    let reads = matches!(verb, "get" | "list" | "watch");
-    match (asked.group.as_str(), asked.resource.as_str(), asked.subresource.as_str()) {
-        // What the body says is checked when it is known (`check_write`).
+fn decide(node: &str, attributes: &ResourceAttributes) -> Decision {
+    let allow_if = |condition: bool| if condition { Decision::Allow } else { Decision::NoOpinion };
+    let (verb, is_own) = (attributes.verb.as_str(), attributes.name == node);
+    let is_read = matches!(verb, "get" | "list" | "watch");
+    match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str()) {
+        // The body is validated later, by `check_write`.
         ("", "nodes", "") => match verb {
-            "create" => Judgement::Yes,
-            "update" | "patch" => yes(own),
-            // Where the others are, and which Pods are behind them: the routes to those.
-            "get" | "list" | "watch" => Judgement::Yes,
-            _ => Judgement::No,
+            "create" => Decision::Allow,
+            "update" | "patch" => allow_if(is_own),
+            // A node needs the other nodes' addresses and Pod CIDRs to set up routes.
+            "get" | "list" | "watch" => Decision::Allow,
+            _ => Decision::NoOpinion,
         },
-        ("", "nodes", "status") => yes(own && matches!(verb, "get" | "update" | "patch")),
+        ("", "nodes", "status") => allow_if(is_own && matches!(verb, "get" | "update" | "patch")),
         ("", "pods", "") => match verb {
-            "get" | "delete" => Judgement::IfOwnPod,
-            "list" | "watch" => yes(selects(asked, "spec.nodeName", node)),
-            _ => Judgement::No,
+            "get" | "delete" => Decision::IfOwnPod,
+            "list" | "watch" => allow_if(selects_node(attributes, "spec.nodeName", node)),
+            _ => Decision::NoOpinion,
         },
-        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => Judgement::IfOwnPod,
-        ("", "pods", "eviction") if verb == "create" => Judgement::IfOwnPod,
+        ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => Decision::IfOwnPod,
+        ("", "pods", "eviction") if verb == "create" => Decision::IfOwnPod,
         ("coordination.k8s.io", "leases", "") => match verb {
-            // A new Lease is named in its body.
-            "create" => yes(asked.namespace == LEASES),
-            "get" | "update" | "patch" | "delete" => yes(asked.namespace == LEASES && own),
-            _ => Judgement::No,
+            // The name of a new Lease is in the body, which `check_write` validates.
+            "create" => allow_if(attributes.namespace == LEASE_NAMESPACE),
+            "get" | "update" | "patch" | "delete" => allow_if(attributes.namespace == LEASE_NAMESPACE && is_own),
+            _ => Decision::NoOpinion,
         },
-        ("" | "events.k8s.io", "events", "") => yes(matches!(verb, "create" | "update" | "patch")),
-        ("", "configmaps", "") if verb == "get" => Judgement::IfUsed(Used::ConfigMap),
-        ("", "secrets", "") if verb == "get" => Judgement::IfUsed(Used::Secret),
-        ("", "persistentvolumeclaims", "") if verb == "get" => Judgement::IfUsed(Used::Claim),
-        ("", "persistentvolumes", "") if verb == "get" => Judgement::IfClaimed,
-        ("", "serviceaccounts", "token") if verb == "create" => Judgement::IfUsed(Used::ServiceAccount),
-        // Its own certificates; what becomes of them is decided elsewhere.
-        ("certificates.k8s.io", "certificatesigningrequests", "") => yes(reads || verb == "create"),
-        // Agents also do what upstream's proxies do.
-        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => yes(reads),
-        ("authentication.k8s.io", "tokenreviews", "") => yes(verb == "create"),
-        ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => yes(verb == "create"),
-        _ => Judgement::No,
+        ("" | "events.k8s.io", "events", "") => allow_if(matches!(verb, "create" | "update" | "patch")),
+        ("", "configmaps", "") if verb == "get" => Decision::IfUsed(ReferenceKind::ConfigMap),
+        ("", "secrets", "") if verb == "get" => Decision::IfUsed(ReferenceKind::Secret),
+        ("", "persistentvolumeclaims", "") if verb == "get" => Decision::IfUsed(ReferenceKind::Claim),
+        ("", "persistentvolumes", "") if verb == "get" => Decision::IfClaimed,
+        ("", "serviceaccounts", "token") if verb == "create" => Decision::IfUsed(ReferenceKind::ServiceAccount),
+        // Nodes request their own certificates. Approval is decided separately.
+        ("certificates.k8s.io", "certificatesigningrequests", "") => allow_if(is_read || verb == "create"),
+        // Agents also perform the role of kube-proxy.
+        ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
+        ("authentication.k8s.io", "tokenreviews", "") => allow_if(verb == "create"),
+        ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => allow_if(verb == "create"),
+        _ => Decision::NoOpinion,
     }
 }
 
-/// Whether a list or watch asks only for objects with `label` equal to the node's name.
-fn selects(asked: &ResourceAttributes, label: &str, node: &str) -> bool {
-    let Some(kind) = kinds::by_resource(&asked.group, "v1", &asked.resource) else { return false };
-    FieldSelector::parse(kind, &asked.field_selector)
+/// Returns whether the field selector requires `label` to equal the node's name.
+fn selects_node(attributes: &ResourceAttributes, label: &str, node: &str) -> bool {
+    let Some(kind) = kinds::by_resource(&attributes.group, "v1", &attributes.resource) else { return false };
+    FieldSelector::parse(kind, &attributes.field_selector)
         .is_ok_and(|selector| selector.terms.iter().any(|(field, equals, value)| field == label && *equals && value == node))
 }
 
-async fn claim_of_volume(authorizer: &Authorizer, volume: &str) -> Outcome<Option<(String, String)>> {
+async fn find_bound_claim(authorizer: &Authorizer, volume: &str) -> ApiResult<Option<(String, String)>> {
     let Some(kind) = kinds::by_kind("v1", "PersistentVolume") else { return Ok(None) };
     let Some(volume) = lookup::find(&authorizer.storage, kind, None, volume).await? else { return Ok(None) };
     let claim = &volume.object["spec"]["claimRef"];
     Ok(claim["namespace"].as_str().zip(claim["name"].as_str()).map(|(namespace, name)| (namespace.to_owned(), name.to_owned())))
 }
 
-/// Refuses a node the change of another's Pod. Its request was allowed by a name, which may be another Pod's when its body has come.
-pub(crate) fn check_own(by: &Identity, kind: &Kind, stored: &Value) -> Outcome<()> {
-    match node_name(by) {
+/// Rejects a node's change to a Pod bound to another node. Authorization goes by name, and the Pod
+/// may have been replaced before the body arrived.
+pub(crate) fn check_pod_ownership(caller: &Identity, kind: &Kind, stored: &Value) -> ApiResult<()> {
+    match node_name(caller) {
         Some(node) if KindStrategy::for_kind(kind).node_restriction == Some(NodeRestriction::Pod) && stored["spec"]["nodeName"] != node => {
             Err(Status::forbidden(
                 kind,
@@ -129,14 +130,14 @@ pub(crate) fn check_own(by: &Identity, kind: &Kind, stored: &Value) -> Outcome<(
     }
 }
 
-/// Refuses what a node writes about others: its body names another node, or labels and taints that are not the node's to set. `old` is None
-/// for a new object.
-pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> Outcome<()> {
-    let Some(node) = node_name(by) else { return Ok(()) };
-    let refuse = |why: String| Err(Status::forbidden(kind, meta::name(new), &why).into());
+/// Rejects a node's write that targets another node or changes protected fields such as labels and
+/// taints. `old` is `None` on create.
+pub(crate) fn check_write(caller: &Identity, kind: &Kind, old: Option<&Value>, new: &Value) -> ApiResult<()> {
+    let Some(node) = node_name(caller) else { return Ok(()) };
+    let deny = |reason: String| Err(Status::forbidden(kind, meta::name(new), &reason).into());
     match KindStrategy::for_kind(kind).node_restriction {
         Some(NodeRestriction::Node) if meta::name(new) != node => {
-            refuse(format!("node {node:?} is not allowed to modify node {:?}", meta::name(new)))
+            deny(format!("node {node:?} is not allowed to modify node {:?}", meta::name(new)))
         }
         Some(NodeRestriction::Node) => {
             let empty = Default::default();
@@ -145,42 +146,45 @@ pub(crate) fn check_write(by: &Identity, kind: &Kind, old: Option<&Value>, new: 
             let changed =
                 before.keys().chain(after.keys()).find(|label| !node_labels::may_set(label) && before.get(label) != after.get(label));
             if let Some(label) = changed {
-                return refuse(format!("is not allowed to modify labels: {label}"));
+                return deny(format!("is not allowed to modify labels: {label}"));
             }
             if old.is_some_and(|old| old["spec"]["taints"] != new["spec"]["taints"]) {
-                return refuse(format!("node {node:?} is not allowed to modify taints"));
+                return deny(format!("node {node:?} is not allowed to modify taints"));
             }
-            // With an owner that is not there the garbage collector would delete it, and it could come back with taints of its choice.
+            // A dangling owner would make the garbage collector delete the Node, which could then
+            // re-register with different taints.
             if old.map_or(&Value::Null, |old| &old["metadata"]["ownerReferences"]) != &new["metadata"]["ownerReferences"] {
-                return refuse(format!("node {node:?} is not allowed to modify ownerReferences"));
+                return deny(format!("node {node:?} is not allowed to modify ownerReferences"));
             }
             Ok(())
         }
-        // Labels decide which Services lead to a Pod, and who owns it.
+        // Labels determine which Services route to a Pod and which controller owns it.
         Some(NodeRestriction::Pod) if old.is_some_and(|old| !same_labels(old, new)) => {
-            refuse(format!("node {node:?} cannot update labels through pod status"))
+            deny(format!("node {node:?} cannot update labels through pod status"))
         }
-        // It could read the Pod's Secrets again. An agent that did not know of the end keeps the phase once its watch shows it.
-        Some(NodeRestriction::Pod) if old.is_some_and(says_ended) && !says_ended(new) => {
-            refuse(format!("node {node:?} cannot bring back a pod that has ended"))
+        // Reviving the Pod would restore the node's access to its Secrets. An agent that missed the
+        // termination adopts the phase once its watch delivers it.
+        Some(NodeRestriction::Pod) if old.is_some_and(is_terminal_json) && !is_terminal_json(new) => {
+            deny(format!("node {node:?} cannot move a pod out of a terminal phase"))
         }
-        Some(NodeRestriction::Lease) if meta::namespace(new) == LEASES && meta::name(new) != node => {
-            refuse("can only access node lease with the same name as the requesting node".to_owned())
+        Some(NodeRestriction::Lease) if meta::namespace(new) == LEASE_NAMESPACE && meta::name(new) != node => {
+            deny("can only access node lease with the same name as the requesting node".to_owned())
         }
         _ => Ok(()),
     }
 }
 
-/// No labels are the same as an empty map of them.
+/// Compares labels, treating a missing map as empty.
 fn same_labels(old: &Value, new: &Value) -> bool {
     let labels = |object| meta::labels(object).filter(|labels| !labels.is_empty());
     labels(old) == labels(new)
 }
 
-/// A node asks for tokens of its Pods only: each is bound to the Pod, and so ends with it.
-pub(crate) fn may_request_token(by: &Identity, accounts: &Kind, account: &str, reference: &Value) -> Outcome<()> {
+/// Requires that a token requested by a node is bound to a Pod, so that it is invalidated with the
+/// Pod.
+pub(crate) fn check_token_request(caller: &Identity, accounts: &Kind, account: &str, reference: &Value) -> ApiResult<()> {
     let absent = |field: &str| reference[field].as_str().is_none_or(str::is_empty);
-    let why = if node_name(by).is_none() {
+    let reason = if node_name(caller).is_none() {
         return Ok(());
     } else if reference["apiVersion"] != "v1" || reference["kind"] != "Pod" || absent("name") {
         "node requested token not bound to a pod"
@@ -189,28 +193,29 @@ pub(crate) fn may_request_token(by: &Identity, accounts: &Kind, account: &str, r
     } else {
         return Ok(());
     };
-    Err(Status::forbidden(accounts, account, why).into())
+    Err(Status::forbidden(accounts, account, reason).into())
 }
 
-/// The Pod that a node's token is bound to must be its own, and mount a token for this very audience (none: the API server). Else a node
-/// that somebody has taken over could speak for its Pods' accounts to everybody who trusts our tokens.
-pub(crate) fn may_bind_token(by: &Identity, accounts: &Kind, account: &str, pod: &Value, audiences: &Value) -> Outcome<()> {
-    let Some(node) = node_name(by) else { return Ok(()) };
-    let refuse = |why: &str| Err(Status::forbidden(accounts, account, why).into());
+/// Requires that the bound Pod runs on the requesting node and projects a token for the requested
+/// audience (by default the API server). Otherwise a compromised node could impersonate its Pods'
+/// accounts to any service that trusts these tokens.
+pub(crate) fn check_token_binding(caller: &Identity, accounts: &Kind, account: &str, pod: &Value, audiences: &Value) -> ApiResult<()> {
+    let Some(node) = node_name(caller) else { return Ok(()) };
+    let deny = |reason: &str| Err(Status::forbidden(accounts, account, reason).into());
     if pod["spec"]["nodeName"] != node {
-        return refuse("node requested token bound to a pod scheduled on a different node");
+        return deny("node requested token bound to a pod scheduled on a different node");
     }
     let audience = match audiences.as_array().map(Vec::as_slice) {
         None | Some([]) => "",
-        Some([one]) => one.as_str().unwrap_or_default(),
-        Some(_) => return refuse("node may only request 0 or 1 audiences"),
+        Some([audience]) => audience.as_str().unwrap_or_default(),
+        Some(_) => return deny("node may only request 0 or 1 audiences"),
     };
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
     let mounted = volumes.filter_map(|volume| volume["projected"]["sources"].as_array()).flatten().any(|source| {
         let token = &source["serviceAccountToken"];
         token.is_object() && token["audience"].as_str().unwrap_or_default() == audience
     });
-    if mounted { Ok(()) } else { refuse(&format!("audience {audience:?} not found in pod spec volume")) }
+    if mounted { Ok(()) } else { deny(&format!("audience {audience:?} not found in pod spec volume")) }
 }
 
 #[cfg(test)]
@@ -221,53 +226,53 @@ mod tests {
     use crate::identity::NODES_GROUP;
 
     #[test]
-    fn table_of_judgements() {
-        use Judgement::{IfClaimed, IfOwnPod, IfUsed, No, Yes};
-        // verb, group, resource[/sub], namespace, name, field selector, judgement
+    fn authorizes_node_requests() {
+        use Decision::{IfClaimed, IfOwnPod, IfUsed, NoOpinion, Allow};
+        // (verb, group, resource[/subresource], namespace, name, field selector, decision)
         let cases = [
-            ("create", "", "nodes", "", "", "", Yes),
-            ("get", "", "nodes", "", "me", "", Yes),
-            ("get", "", "nodes", "", "other", "", Yes),
-            ("update", "", "nodes", "", "other", "", No),
-            ("delete", "", "nodes", "", "me", "", No),
-            ("list", "", "nodes", "", "", "", Yes),
-            ("create", "certificates.k8s.io", "certificatesigningrequests", "", "", "", Yes),
-            ("update", "certificates.k8s.io", "certificatesigningrequests/approval", "", "r", "", No),
-            ("watch", "", "nodes", "", "", "metadata.name=me", Yes),
-            ("patch", "", "nodes/status", "", "me", "", Yes),
-            ("patch", "", "nodes/status", "", "other", "", No),
-            ("list", "", "pods", "", "", "", No),
-            ("list", "", "pods", "", "", "spec.nodeName=other", No),
-            ("list", "", "pods", "", "", "spec.nodeName!=me", No),
-            ("list", "", "pods", "", "", "spec.nodeName=me", Yes),
-            ("watch", "", "pods", "", "", "status.phase=Running,spec.nodeName=me", Yes),
-            ("create", "", "pods", "n", "", "", No),
+            ("create", "", "nodes", "", "", "", Allow),
+            ("get", "", "nodes", "", "me", "", Allow),
+            ("get", "", "nodes", "", "other", "", Allow),
+            ("update", "", "nodes", "", "other", "", NoOpinion),
+            ("delete", "", "nodes", "", "me", "", NoOpinion),
+            ("list", "", "nodes", "", "", "", Allow),
+            ("create", "certificates.k8s.io", "certificatesigningrequests", "", "", "", Allow),
+            ("update", "certificates.k8s.io", "certificatesigningrequests/approval", "", "r", "", NoOpinion),
+            ("watch", "", "nodes", "", "", "metadata.name=me", Allow),
+            ("patch", "", "nodes/status", "", "me", "", Allow),
+            ("patch", "", "nodes/status", "", "other", "", NoOpinion),
+            ("list", "", "pods", "", "", "", NoOpinion),
+            ("list", "", "pods", "", "", "spec.nodeName=other", NoOpinion),
+            ("list", "", "pods", "", "", "spec.nodeName!=me", NoOpinion),
+            ("list", "", "pods", "", "", "spec.nodeName=me", Allow),
+            ("watch", "", "pods", "", "", "status.phase=Running,spec.nodeName=me", Allow),
+            ("create", "", "pods", "n", "", "", NoOpinion),
             ("get", "", "pods", "n", "p", "", IfOwnPod),
             ("delete", "", "pods", "n", "p", "", IfOwnPod),
-            ("update", "", "pods", "n", "p", "", No),
-            ("deletecollection", "", "pods", "n", "", "spec.nodeName=me", No),
+            ("update", "", "pods", "n", "p", "", NoOpinion),
+            ("deletecollection", "", "pods", "n", "", "spec.nodeName=me", NoOpinion),
             ("patch", "", "pods/status", "n", "p", "", IfOwnPod),
-            ("create", "", "pods/exec", "n", "p", "", No),
-            ("create", "", "pods/binding", "n", "p", "", No),
-            ("get", "coordination.k8s.io", "leases", "kube-node-lease", "me", "", Yes),
-            ("get", "coordination.k8s.io", "leases", "kube-node-lease", "other", "", No),
-            ("update", "coordination.k8s.io", "leases", "kube-system", "me", "", No),
-            ("create", "", "events", "n", "", "", Yes),
-            ("list", "", "events", "n", "", "", No),
-            ("get", "", "secrets", "n", "s", "", IfUsed(Used::Secret)),
-            ("list", "", "secrets", "n", "", "", No),
-            ("get", "", "configmaps", "n", "c", "", IfUsed(Used::ConfigMap)),
+            ("create", "", "pods/exec", "n", "p", "", NoOpinion),
+            ("create", "", "pods/binding", "n", "p", "", NoOpinion),
+            ("get", "coordination.k8s.io", "leases", "kube-node-lease", "me", "", Allow),
+            ("get", "coordination.k8s.io", "leases", "kube-node-lease", "other", "", NoOpinion),
+            ("update", "coordination.k8s.io", "leases", "kube-system", "me", "", NoOpinion),
+            ("create", "", "events", "n", "", "", Allow),
+            ("list", "", "events", "n", "", "", NoOpinion),
+            ("get", "", "secrets", "n", "s", "", IfUsed(ReferenceKind::Secret)),
+            ("list", "", "secrets", "n", "", "", NoOpinion),
+            ("get", "", "configmaps", "n", "c", "", IfUsed(ReferenceKind::ConfigMap)),
             ("get", "", "persistentvolumes", "", "v", "", IfClaimed),
-            ("create", "", "serviceaccounts/token", "n", "a", "", IfUsed(Used::ServiceAccount)),
-            ("watch", "", "services", "", "", "", Yes),
-            ("watch", "discovery.k8s.io", "endpointslices", "", "", "", Yes),
-            ("update", "discovery.k8s.io", "endpointslices", "n", "s", "", No),
-            ("get", "batch", "jobs", "n", "j", "", No),
-            ("create", "rbac.authorization.k8s.io", "clusterrolebindings", "", "", "", No),
+            ("create", "", "serviceaccounts/token", "n", "a", "", IfUsed(ReferenceKind::ServiceAccount)),
+            ("watch", "", "services", "", "", "", Allow),
+            ("watch", "discovery.k8s.io", "endpointslices", "", "", "", Allow),
+            ("update", "discovery.k8s.io", "endpointslices", "n", "s", "", NoOpinion),
+            ("get", "batch", "jobs", "n", "j", "", NoOpinion),
+            ("create", "rbac.authorization.k8s.io", "clusterrolebindings", "", "", "", NoOpinion),
         ];
         for (verb, group, resource, namespace, name, fields, expected) in cases {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            let asked = ResourceAttributes {
+            let attributes = ResourceAttributes {
                 verb: verb.into(),
                 group: group.into(),
                 resource: resource.into(),
@@ -276,19 +281,19 @@ mod tests {
                 name: name.into(),
                 field_selector: fields.into(),
             };
-            assert_eq!(judge("me", &asked), expected, "{verb} {resource}/{subresource} {namespace}/{name} {fields}");
+            assert_eq!(decide("me", &attributes), expected, "{verb} {resource}/{subresource} {namespace}/{name} {fields}");
         }
     }
 
     #[test]
-    fn tokens_are_those_that_the_pod_mounts() {
+    fn restricts_tokens_to_projected_audiences() {
         let Some(accounts) = kinds::by_kind("v1", "ServiceAccount") else { panic!("kinds") };
         let pod = |audiences: &[Value]| {
             let source = |audience: &Value| json!({"serviceAccountToken": {"path": "t", "audience": audience}});
             let sources: Vec<Value> = audiences.iter().map(source).collect();
             json!({"spec": {"nodeName": "me", "volumes": [{"secret": {"secretName": "s"}}, {"projected": {"sources": sources}}]}})
         };
-        let (me, ann) = (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
+        let (agent, ann) = (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
         let both = pod(&[Value::Null, json!("vault")]);
         let cases = [
             (&both, Value::Null, true),
@@ -299,17 +304,17 @@ mod tests {
             (&pod(&[json!("vault")]), Value::Null, false),
             (&pod(&[]), Value::Null, false),
         ];
-        for (pod, audiences, fine) in cases {
-            assert_eq!(may_bind_token(&me, accounts, "a", pod, &audiences).is_ok(), fine, "{pod} {audiences}");
-            assert!(may_bind_token(&ann, accounts, "a", pod, &audiences).is_ok(), "others are judged by their roles");
+        for (pod, audiences, expected) in cases {
+            assert_eq!(check_token_binding(&agent, accounts, "a", pod, &audiences).is_ok(), expected, "{pod} {audiences}");
+            assert!(check_token_binding(&ann, accounts, "a", pod, &audiences).is_ok(), "only nodes are restricted");
         }
     }
 
     #[test]
-    fn table_of_writes() {
-        let me = Identity::new("system:node:me", &[NODES_GROUP]);
-        let fake = Identity::new("system:node:me", &[]);
-        assert_eq!((node_name(&me), node_name(&fake), node_name(&Identity::new("system:node:", &[NODES_GROUP]))), (Some("me"), None, None));
+    fn restricts_node_writes() {
+        let agent = Identity::new("system:node:me", &[NODES_GROUP]);
+        let non_node = Identity::new("system:node:me", &[]);
+        assert_eq!((node_name(&agent), node_name(&non_node), node_name(&Identity::new("system:node:", &[NODES_GROUP]))), (Some("me"), None, None));
         let Some((nodes, leases)) = kinds::by_kind("v1", "Node").zip(kinds::by_kind("coordination.k8s.io/v1", "Lease")) else {
             panic!("kinds")
         };
@@ -344,12 +349,12 @@ mod tests {
             (pods, Some(pod(Value::Null, "Succeeded")), pod(Value::Null, "Running"), false),
             (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, ""), false),
             (pods, Some(pod(Value::Null, "Failed")), pod(Value::Null, "Failed"), true),
-            (leases, None, json!({"metadata": {"name": "me", "namespace": LEASES}}), true),
-            (leases, None, json!({"metadata": {"name": "other", "namespace": LEASES}}), false),
+            (leases, None, json!({"metadata": {"name": "me", "namespace": LEASE_NAMESPACE}}), true),
+            (leases, None, json!({"metadata": {"name": "other", "namespace": LEASE_NAMESPACE}}), false),
         ];
-        for (kind, old, new, fine) in cases {
-            assert_eq!(check_write(&me, kind, old.as_ref(), &new).is_ok(), fine, "{new}");
-            assert!(check_write(&fake, kind, old.as_ref(), &new).is_ok(), "others are judged by their roles");
+        for (kind, old, new, expected) in cases {
+            assert_eq!(check_write(&agent, kind, old.as_ref(), &new).is_ok(), expected, "{new}");
+            assert!(check_write(&non_node, kind, old.as_ref(), &new).is_ok(), "only nodes are restricted");
         }
     }
 }

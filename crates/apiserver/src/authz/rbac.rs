@@ -1,7 +1,7 @@
-//! Roles and bindings, indexed by whom they are for.
+//! An in-memory index of RBAC roles and bindings by subject.
 //!
-//! In: entries of the four RBAC kinds, questions. Out: why something is allowed, the rules of an identity. Never: I/O; a binding whose role
-//! is missing, or of another kind or group, counted as anything.
+//! A binding grants nothing if its role is missing or its `roleRef` has an unexpected kind or
+//! group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use piecework_store::Entry;
 use super::{Attributes, Rule, follower::View};
 use crate::{authn::tokens, identity::Identity, storage::Storage};
 
-/// All keys of the four kinds.
+/// The store prefix of the four RBAC kinds.
 pub(crate) const PREFIX: &str = "/rbac.authorization.k8s.io/";
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
@@ -21,7 +21,7 @@ type Id = (String, String);
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
-    /// ServiceAccounts too, under their user names.
+    /// A user, or a ServiceAccount under its user name.
     User(String),
     Group(String),
 }
@@ -47,7 +47,7 @@ impl View for Rbac {
     }
 
     fn set(&mut self, _: &Storage, key: &str, entry: Option<&Entry>) {
-        // What does not parse allows nothing.
+        // An object that cannot be parsed grants nothing.
         let object = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok());
         self.put(key, object.as_ref());
     }
@@ -68,7 +68,7 @@ impl Rbac {
 
     fn put_role(&mut self, id: Id, object: Option<&Value>) {
         match object {
-            Some(object) => self.roles.insert(id, Rule::all_of(object)),
+            Some(object) => self.roles.insert(id, Rule::from_role(object)),
             None => self.roles.remove(&id),
         };
     }
@@ -84,24 +84,24 @@ impl Rbac {
                 }
             }
         }
-        let Some(binding) = object.and_then(|object| binding(object, &id.0)) else { return };
+        let Some(binding) = object.and_then(|object| parse_binding(object, &id.0)) else { return };
         for subject in &binding.subjects {
             self.by_subject.entry(subject.clone()).or_default().insert(id.clone());
         }
         self.bindings.insert(id, binding);
     }
 
-    /// Why an identity may do this.
-    pub(super) fn allows(&self, identity: &Identity, asked: &Attributes) -> Option<String> {
-        let namespace = match asked {
-            Attributes::Resource(asked) => asked.namespace.as_str(),
+    /// Returns the reason the action is allowed, or `None` if no rule allows it.
+    pub(super) fn allows(&self, identity: &Identity, attributes: &Attributes) -> Option<String> {
+        let namespace = match attributes {
+            Attributes::Resource(attributes) => attributes.namespace.as_str(),
             Attributes::Path { .. } => "",
         };
-        self.find(identity, namespace, |rule| rule.allows(asked))
+        self.find(identity, namespace, |rule| rule.allows(attributes))
     }
 
-    /// Every rule that holds for an identity in a namespace, each once.
-    pub(super) fn rules_of(&self, identity: &Identity, namespace: &str) -> Vec<Rule> {
+    /// Returns the distinct rules that apply to `identity` in `namespace`.
+    pub(super) fn rules_for(&self, identity: &Identity, namespace: &str) -> Vec<Rule> {
         let mut rules: Vec<Rule> = Vec::new();
         let mut seen = BTreeSet::new();
         self.find(identity, namespace, |rule| {
@@ -113,27 +113,28 @@ impl Rbac {
         rules
     }
 
-    /// The rules of one role.
+    /// Returns the rules of a Role or ClusterRole.
     pub(super) fn role(&self, kind: &str, namespace: &str, name: &str) -> Option<Vec<Rule>> {
         let namespace = if kind == "ClusterRole" { "" } else { namespace };
         self.roles.get(&(namespace.to_owned(), name.to_owned())).cloned()
     }
 
-    /// The first rule that holds for the identity and satisfies `wanted`: cluster-wide ones first, then those of the namespace.
-    fn find(&self, identity: &Identity, namespace: &str, mut wanted: impl FnMut(&Rule) -> bool) -> Option<String> {
-        let places: &[&str] = if namespace.is_empty() { &[""] } else { &["", namespace] };
+    /// Describes the first binding that gives `identity` a rule matching `predicate`. Cluster-wide
+    /// bindings are searched first.
+    fn find(&self, identity: &Identity, namespace: &str, mut predicate: impl FnMut(&Rule) -> bool) -> Option<String> {
+        let scopes: &[&str] = if namespace.is_empty() { &[""] } else { &["", namespace] };
         let groups = identity.groups.iter().map(|group| Subject::Group(group.clone()));
         let subjects: Vec<Subject> = std::iter::once(Subject::User(identity.user.clone())).chain(groups).collect();
-        for place in places {
+        for scope in scopes {
             for subject in &subjects {
-                let first = ((*place).to_owned(), String::new());
+                let first = ((*scope).to_owned(), String::new());
                 let ids = self.by_subject.get(subject).into_iter().flat_map(|ids| ids.range(first.clone()..));
-                for id in ids.take_while(|id| id.0 == *place) {
+                for id in ids.take_while(|id| id.0 == *scope) {
                     let Some(binding) = self.bindings.get(id) else { continue };
-                    let role_place = if binding.role_kind == "ClusterRole" { "" } else { id.0.as_str() };
-                    let rules = self.roles.get(&(role_place.to_owned(), binding.role_name.clone()));
-                    if rules.into_iter().flatten().any(&mut wanted) {
-                        return Some(reason(id, binding, subject));
+                    let role_scope = if binding.role_kind == "ClusterRole" { "" } else { id.0.as_str() };
+                    let rules = self.roles.get(&(role_scope.to_owned(), binding.role_name.clone()));
+                    if rules.into_iter().flatten().any(&mut predicate) {
+                        return Some(format_reason(id, binding, subject));
                     }
                 }
             }
@@ -142,11 +143,11 @@ impl Rbac {
     }
 }
 
-fn reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
+fn format_reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
     let (kind, name) = if id.0.is_empty() { ("ClusterRoleBinding", id.1.clone()) } else { ("RoleBinding", format!("{}/{}", id.1, id.0)) };
     let subject = match subject {
         Subject::Group(group) => format!("Group {group:?}"),
-        Subject::User(user) => match tokens::account_of(user) {
+        Subject::User(user) => match tokens::parse_user_name(user) {
             Some((namespace, name)) => format!("ServiceAccount \"{name}/{namespace}\""),
             None => format!("User {user:?}"),
         },
@@ -154,27 +155,27 @@ fn reason(id: &Id, binding: &Binding, subject: &Subject) -> String {
     format!("RBAC: allowed by {kind} {name:?} of {} {:?} to {subject}", binding.role_kind, binding.role_name)
 }
 
-/// None for a binding that can never give anything.
-fn binding(object: &Value, namespace: &str) -> Option<Binding> {
-    let text = |value: &Value, field: &str| value[field].as_str().unwrap_or("").to_owned();
+/// Parses a binding. Returns `None` if its `roleRef` can never resolve.
+fn parse_binding(object: &Value, namespace: &str) -> Option<Binding> {
+    let string_field = |value: &Value, field: &str| value[field].as_str().unwrap_or("").to_owned();
     let reference = &object["roleRef"];
-    let role_kind = text(reference, "kind");
-    let possible = role_kind == "ClusterRole" || (role_kind == "Role" && !namespace.is_empty());
-    if !possible || !matches!(reference["apiGroup"].as_str(), None | Some("" | GROUP)) {
+    let role_kind = string_field(reference, "kind");
+    let is_valid_kind = role_kind == "ClusterRole" || (role_kind == "Role" && !namespace.is_empty());
+    if !is_valid_kind || !matches!(reference["apiGroup"].as_str(), None | Some("" | GROUP)) {
         return None;
     }
     let subjects = object["subjects"].as_array().into_iter().flatten();
     let subjects = subjects.filter_map(|subject| match subject["kind"].as_str()? {
-        "User" => Some(Subject::User(text(subject, "name"))),
-        "Group" => Some(Subject::Group(text(subject, "name"))),
+        "User" => Some(Subject::User(string_field(subject, "name"))),
+        "Group" => Some(Subject::Group(string_field(subject, "name"))),
         "ServiceAccount" => {
-            let own = text(subject, "namespace");
-            let place = if own.is_empty() { namespace } else { &own };
-            (!place.is_empty()).then(|| Subject::User(tokens::user_name(place, &text(subject, "name"))))
+            let subject_namespace = string_field(subject, "namespace");
+            let scope = if subject_namespace.is_empty() { namespace } else { &subject_namespace };
+            (!scope.is_empty()).then(|| Subject::User(tokens::user_name(scope, &string_field(subject, "name"))))
         }
         _ => None,
     });
-    Some(Binding { role_kind, role_name: text(reference, "name"), subjects: subjects.collect() })
+    Some(Binding { role_kind, role_name: string_field(reference, "name"), subjects: subjects.collect() })
 }
 
 #[cfg(test)]
@@ -184,21 +185,21 @@ mod tests {
     use super::*;
     use crate::authz::ResourceAttributes;
 
-    fn world() -> Rbac {
+    fn sample_rbac() -> Rbac {
         let mut rbac = Rbac::default();
         let role = |verbs: &[&str]| json!({"rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}]});
-        let bound = |kind: &str, name: &str, subjects: Value| json!({"roleRef": {"kind": kind, "name": name, "apiGroup": GROUP}, "subjects": subjects});
+        let binding = |kind: &str, name: &str, subjects: Value| json!({"roleRef": {"kind": kind, "name": name, "apiGroup": GROUP}, "subjects": subjects});
         let objects = [
             ("clusterroles/reader", role(&["get"])),
             ("roles/a/writer", role(&["create"])),
-            ("clusterrolebindings/everyone", bound("ClusterRole", "reader", json!([{"kind": "Group", "name": "system:authenticated"}]))),
+            ("clusterrolebindings/everyone", binding("ClusterRole", "reader", json!([{"kind": "Group", "name": "system:authenticated"}]))),
             (
                 "rolebindings/a/bob",
-                bound("Role", "writer", json!([{"kind": "User", "name": "bob"}, {"kind": "ServiceAccount", "name": "robot"}])),
+                binding("Role", "writer", json!([{"kind": "User", "name": "bob"}, {"kind": "ServiceAccount", "name": "robot"}])),
             ),
-            ("rolebindings/b/bob", bound("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
-            ("rolebindings/b/carol", bound("ClusterRole", "reader", json!([{"kind": "User", "name": "system:anonymous"}]))),
-            ("clusterrolebindings/odd", bound("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
+            ("rolebindings/b/bob", binding("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
+            ("rolebindings/b/carol", binding("ClusterRole", "reader", json!([{"kind": "User", "name": "system:anonymous"}]))),
+            ("clusterrolebindings/odd", binding("Role", "writer", json!([{"kind": "User", "name": "bob"}]))),
         ];
         for (key, object) in objects {
             rbac.put(&format!("{PREFIX}{key}"), Some(&object));
@@ -206,16 +207,16 @@ mod tests {
         rbac
     }
 
-    fn allowed(rbac: &Rbac, user: &str, verb: &str, namespace: &str) -> bool {
-        let identity = if user == "system:anonymous" { Identity::anonymous() } else { Identity::new(user, &[]).known() };
-        let asked =
+    fn is_allowed(rbac: &Rbac, user: &str, verb: &str, namespace: &str) -> bool {
+        let identity = if user == "system:anonymous" { Identity::anonymous() } else { Identity::new(user, &[]).into_authenticated() };
+        let attributes =
             ResourceAttributes { verb: verb.into(), resource: "pods".into(), namespace: namespace.into(), ..ResourceAttributes::default() };
-        rbac.allows(&identity, &Attributes::Resource(asked)).is_some()
+        rbac.allows(&identity, &Attributes::Resource(attributes)).is_some()
     }
 
     #[test]
-    fn table_of_decisions() {
-        let rbac = world();
+    fn authorizes_by_bindings() {
+        let rbac = sample_rbac();
         let cases = [
             ("alice", "get", "a", true),
             ("alice", "get", "", true),
@@ -231,31 +232,31 @@ mod tests {
             ("system:anonymous", "get", "", false),
         ];
         for (user, verb, namespace, expected) in cases {
-            assert_eq!(allowed(&rbac, user, verb, namespace), expected, "{user} {verb} {namespace}");
+            assert_eq!(is_allowed(&rbac, user, verb, namespace), expected, "{user} {verb} {namespace}");
         }
     }
 
     #[test]
-    fn changes_count_at_once() {
-        let mut rbac = world();
+    fn changes_take_effect_immediately() {
+        let mut rbac = sample_rbac();
         let binding = json!({"roleRef": {"kind": "Role", "name": "writer"}, "subjects": [{"kind": "User", "name": "dave"}]});
         rbac.put(&format!("{PREFIX}rolebindings/a/bob"), Some(&binding));
-        assert!(!allowed(&rbac, "bob", "create", "a") && allowed(&rbac, "dave", "create", "a"));
+        assert!(!is_allowed(&rbac, "bob", "create", "a") && is_allowed(&rbac, "dave", "create", "a"));
         rbac.put(&format!("{PREFIX}roles/a/writer"), None);
-        assert!(!allowed(&rbac, "dave", "create", "a"));
+        assert!(!is_allowed(&rbac, "dave", "create", "a"));
         rbac.put(&format!("{PREFIX}roles/a/writer"), Some(&json!({"rules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]})));
-        assert!(allowed(&rbac, "dave", "delete", "a"));
+        assert!(is_allowed(&rbac, "dave", "delete", "a"));
         rbac.put(&format!("{PREFIX}rolebindings/a/bob"), None);
-        assert!(!allowed(&rbac, "dave", "create", "a"));
-        assert_eq!(rbac.rules_of(&Identity::new("dave", &[]).known(), "a").len(), 1, "what everyone may");
+        assert!(!is_allowed(&rbac, "dave", "create", "a"));
+        assert_eq!(rbac.rules_for(&Identity::new("dave", &[]).into_authenticated(), "a").len(), 1, "only the rule for all authenticated users remains");
     }
 
     #[test]
     fn reasons_name_the_binding() {
-        let asked =
+        let attributes =
             ResourceAttributes { verb: "create".into(), resource: "pods".into(), namespace: "a".into(), ..ResourceAttributes::default() };
         let robot = Identity::new("system:serviceaccount:a:robot", &[]);
-        let why = world().allows(&robot, &Attributes::Resource(asked));
-        assert_eq!(why.as_deref(), Some("RBAC: allowed by RoleBinding \"bob/a\" of Role \"writer\" to ServiceAccount \"robot/a\""));
+        let reason = sample_rbac().allows(&robot, &Attributes::Resource(attributes));
+        assert_eq!(reason.as_deref(), Some("RBAC: allowed by RoleBinding \"bob/a\" of Role \"writer\" to ServiceAccount \"robot/a\""));
     }
 }

@@ -1,13 +1,11 @@
-//! One rule of a role (`rbac.authorization.k8s.io/v1` PolicyRule).
-//!
-//! In: a rule as stored, a question. Out: whether the rule allows it. Never: a meaning for "everything" other than `*`.
+//! Matches requests against a `rbac.authorization.k8s.io/v1` PolicyRule.
 
 use piecework_json::{ToValue, Value};
 use serde::{Deserialize, Serialize};
 
 use super::{Attributes, ResourceAttributes};
 
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -23,74 +21,74 @@ pub(crate) struct Rule {
     pub(crate) non_resource_urls: Vec<String>,
 }
 
-fn texts(list: &[&str]) -> Vec<String> {
+fn to_strings(list: &[&str]) -> Vec<String> {
     list.iter().map(|text| (*text).to_owned()).collect()
 }
 
 impl ToValue for Rule {
     fn to_value(&self) -> Value {
-        piecework_json::to_value(self).expect("lists of texts are JSON")
+        piecework_json::to_value(self).expect("string lists serialize to JSON")
     }
 }
 
 impl Rule {
-    pub(crate) fn of(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
-        Rule { verbs: texts(verbs), api_groups: texts(groups), resources: texts(resources), ..Rule::default() }
+    pub(crate) fn new(verbs: &[&str], groups: &[&str], resources: &[&str]) -> Self {
+        Rule { verbs: to_strings(verbs), api_groups: to_strings(groups), resources: to_strings(resources), ..Rule::default() }
     }
 
-    pub(crate) fn of_paths(verbs: &[&str], urls: &[&str]) -> Self {
-        Rule { verbs: texts(verbs), non_resource_urls: texts(urls), ..Rule::default() }
+    pub(crate) fn for_paths(verbs: &[&str], urls: &[&str]) -> Self {
+        Rule { verbs: to_strings(verbs), non_resource_urls: to_strings(urls), ..Rule::default() }
     }
 
     /// Every verb on every resource.
-    pub(crate) fn everything() -> Self {
-        Rule::of(&[ALL], &[ALL], &[ALL])
+    pub(crate) fn all_resources() -> Self {
+        Rule::new(&[WILDCARD], &[WILDCARD], &[WILDCARD])
     }
 
     /// Every verb on every path.
-    pub(crate) fn every_path() -> Self {
-        Rule::of_paths(&[ALL], &[ALL])
+    pub(crate) fn all_paths() -> Self {
+        Rule::for_paths(&[WILDCARD], &[WILDCARD])
     }
 
-    /// The rules of a role or ClusterRole.
-    pub(crate) fn all_of(role: &Value) -> Vec<Rule> {
+    /// Returns the rules of a Role or ClusterRole.
+    pub(crate) fn from_role(role: &Value) -> Vec<Rule> {
         role["rules"].as_array().into_iter().flatten().filter_map(|rule| piecework_json::from_value(&rule.clone()).ok()).collect()
     }
 
-    pub(crate) fn allows(&self, asked: &Attributes) -> bool {
-        match asked {
-            Attributes::Resource(asked) => self.allows_resource(asked),
-            Attributes::Path { verb, path } => has(&self.verbs, verb) && self.non_resource_urls.iter().any(|url| covers_path(url, path)),
+    pub(crate) fn allows(&self, attributes: &Attributes) -> bool {
+        match attributes {
+            Attributes::Resource(attributes) => self.allows_resource(attributes),
+            Attributes::Path { verb, path } => matches_any(&self.verbs, verb) && self.non_resource_urls.iter().any(|url| covers_path(url, path)),
         }
     }
 
-    fn allows_resource(&self, asked: &ResourceAttributes) -> bool {
-        has(&self.verbs, &asked.verb)
-            && has(&self.api_groups, &asked.group)
-            && self.resources.iter().any(|own| covers_resource(own, &asked.resource, &asked.subresource))
-            && (self.resource_names.is_empty() || self.resource_names.contains(&asked.name))
+    fn allows_resource(&self, attributes: &ResourceAttributes) -> bool {
+        matches_any(&self.verbs, &attributes.verb)
+            && matches_any(&self.api_groups, &attributes.group)
+            && self.resources.iter().any(|pattern| covers_resource(pattern, &attributes.resource, &attributes.subresource))
+            && (self.resource_names.is_empty() || self.resource_names.contains(&attributes.name))
     }
 }
 
-/// Whether a list holds the text, or everything.
-pub(super) fn has(list: &[String], wanted: &str) -> bool {
-    list.iter().any(|own| own == ALL || own == wanted)
+/// Returns whether `list` contains `value` or the wildcard.
+pub(super) fn matches_any(list: &[String], value: &str) -> bool {
+    list.iter().any(|pattern| pattern == WILDCARD || pattern == value)
 }
 
-/// `*`, `pods`, `pods/log`, `*/scale`.
-pub(super) fn covers_resource(own: &str, resource: &str, subresource: &str) -> bool {
-    if own == ALL {
+/// Matches a resource pattern such as `*`, `pods`, `pods/log` or `*/scale`.
+pub(super) fn covers_resource(pattern: &str, resource: &str, subresource: &str) -> bool {
+    if pattern == WILDCARD {
         return true;
     }
-    match own.split_once('/') {
-        None => subresource.is_empty() && own == resource,
-        Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == ALL || parent == resource),
+    match pattern.split_once('/') {
+        None => subresource.is_empty() && pattern == resource,
+        Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == WILDCARD || parent == resource),
     }
 }
 
-/// `*`, `/version`, `/apis/*`.
-pub(super) fn covers_path(own: &str, path: &str) -> bool {
-    own == ALL || own == path || own.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
+/// Matches a path pattern such as `*`, `/version` or `/apis/*`.
+pub(super) fn covers_path(pattern: &str, path: &str) -> bool {
+    pattern == WILDCARD || pattern == path || pattern.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
 }
 
 #[cfg(test)]
@@ -98,9 +96,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_of_rules() {
-        let names = |rule: Rule, names: &[&str]| Rule { resource_names: texts(names), ..rule };
-        let read = || Rule::of(&["get", "list"], &["batch"], &["jobs", "jobs/status"]);
+    fn matches_resources() {
+        let names = |rule: Rule, names: &[&str]| Rule { resource_names: to_strings(names), ..rule };
+        let read = || Rule::new(&["get", "list"], &["batch"], &["jobs", "jobs/status"]);
         // rule, verb, group, resource[/sub], name, allowed
         let cases = [
             (read(), "get", "batch", "jobs", "pi", true),
@@ -109,22 +107,22 @@ mod tests {
             (read(), "get", "", "jobs", "pi", false),
             (read(), "get", "batch", "jobs/status", "pi", true),
             (read(), "get", "batch", "cronjobs", "pi", false),
-            (Rule::everything(), "anything", "any", "thing/sub", "x", true),
-            (Rule::of(&["*"], &[""], &["pods"]), "get", "", "pods/log", "p", false),
-            (Rule::of(&["get"], &["*"], &["*/log"]), "get", "", "pods/log", "p", true),
-            (Rule::of(&["get"], &["*"], &["*/log"]), "get", "", "pods", "p", false),
-            (Rule::of(&["get"], &["*"], &["pods/*"]), "get", "", "pods/log", "p", false),
+            (Rule::all_resources(), "anything", "any", "thing/sub", "x", true),
+            (Rule::new(&["*"], &[""], &["pods"]), "get", "", "pods/log", "p", false),
+            (Rule::new(&["get"], &["*"], &["*/log"]), "get", "", "pods/log", "p", true),
+            (Rule::new(&["get"], &["*"], &["*/log"]), "get", "", "pods", "p", false),
+            (Rule::new(&["get"], &["*"], &["pods/*"]), "get", "", "pods/log", "p", false),
             (names(read(), &["pi"]), "get", "batch", "jobs", "pi", true),
             (names(read(), &["pi"]), "get", "batch", "jobs", "other", false),
             (names(read(), &["pi"]), "list", "batch", "jobs", "", false),
-            // Asking for everything needs a rule that says so.
+            // A wildcard request needs a wildcard rule.
             (read(), "*", "*", "*", "", false),
-            (Rule::everything(), "*", "*", "*", "", true),
-            (Rule::every_path(), "get", "batch", "jobs", "", false),
+            (Rule::all_resources(), "*", "*", "*", "", true),
+            (Rule::all_paths(), "get", "batch", "jobs", "", false),
         ];
         for (rule, verb, group, resource, name, allowed) in cases {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            let asked = ResourceAttributes {
+            let attributes = ResourceAttributes {
                 verb: verb.into(),
                 group: group.into(),
                 resource: resource.into(),
@@ -132,13 +130,13 @@ mod tests {
                 name: name.into(),
                 ..ResourceAttributes::default()
             };
-            assert_eq!(rule.allows(&Attributes::Resource(asked)), allowed, "{rule:?} {verb} {group} {resource}/{subresource} {name}");
+            assert_eq!(rule.allows(&Attributes::Resource(attributes)), allowed, "{rule:?} {verb} {group} {resource}/{subresource} {name}");
         }
     }
 
     #[test]
-    fn table_of_paths() {
-        let rule = Rule::of_paths(&["get"], &["/version", "/apis/*"]);
+    fn matches_paths() {
+        let rule = Rule::for_paths(&["get"], &["/version", "/apis/*"]);
         let cases = [
             ("get", "/version", true),
             ("get", "/version/", false),
@@ -149,9 +147,9 @@ mod tests {
             ("get", "/metrics", false),
         ];
         for (verb, path, allowed) in cases {
-            let asked = Attributes::Path { verb: verb.into(), path: path.into() };
-            assert_eq!(rule.allows(&asked), allowed, "{verb} {path}");
-            assert!(Rule::every_path().allows(&asked) && !Rule::everything().allows(&asked));
+            let attributes = Attributes::Path { verb: verb.into(), path: path.into() };
+            assert_eq!(rule.allows(&attributes), allowed, "{verb} {path}");
+            assert!(Rule::all_paths().allows(&attributes) && !Rule::all_resources().allows(&attributes));
         }
     }
 }

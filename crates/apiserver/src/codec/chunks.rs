@@ -1,6 +1,6 @@
-//! A long answer in pieces, each of which is freed once it is sent.
+//! A response body of known length, stored as chunks.
 //!
-//! In: bytes as they are written. Out: a body of known length. Never: one allocation for all of them, which would be copied as it grows.
+//! Each chunk is freed once it is sent, and the body grows without reallocating one large buffer.
 
 use std::{
     collections::VecDeque,
@@ -12,61 +12,63 @@ use std::{
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
 
-/// Bytes of a list, or of events, that are sent as one chunk; a larger one ends with a large object, or has the events of one transaction.
+/// Target chunk size for lists and watch events, in bytes. A chunk is larger if it ends with a
+/// large object or holds all events of one transaction.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A full chunk, after the other tasks have had their turn: a connection that is read fast would encrypt megabytes without a pause.
-pub(crate) async fn in_turn(chunk: Bytes) -> Bytes {
+/// Yields to other tasks before returning a full chunk. Otherwise a fast reader would keep the
+/// thread encrypting megabytes without a break.
+pub(crate) async fn yield_if_full(chunk: Bytes) -> Bytes {
     if chunk.len() >= CHUNK_BYTES {
         tokio::task::yield_now().await;
     }
     chunk
 }
 
-/// Cuts what is written into chunks, never within one call.
+/// Splits output into chunks. A single write is never split.
 #[derive(Default)]
 pub(crate) struct ChunkWriter {
     full: Chunks,
-    open: Vec<u8>,
+    current: Vec<u8>,
 }
 
 impl ChunkWriter {
     pub(crate) fn write<T>(&mut self, add: impl FnOnce(&mut Vec<u8>) -> T) -> T {
-        let outcome = add(&mut self.open);
-        if self.open.len() >= CHUNK_BYTES {
-            // A copy has no room to spare.
-            self.full.push_back(Bytes::copy_from_slice(&self.open));
-            self.open.clear();
+        let result = add(&mut self.current);
+        if self.current.len() >= CHUNK_BYTES {
+            // The copy has no excess capacity.
+            self.full.push_back(Bytes::copy_from_slice(&self.current));
+            self.current.clear();
         }
-        outcome
+        result
     }
 
     pub(crate) fn finish(mut self) -> Chunks {
-        self.full.push_back(self.open.into());
+        self.full.push_back(self.current.into());
         self.full
     }
 }
 
-/// None of them is empty.
+/// A sequence of non-empty chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
-    all: VecDeque<Bytes>,
+    queue: VecDeque<Bytes>,
     bytes: usize,
 }
 
 impl Chunks {
-    /// Of all together.
+    /// Returns the total length in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     pub(crate) fn push_back(&mut self, chunk: Bytes) {
         self.bytes += chunk.len();
-        self.all.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
+        self.queue.extend(Some(chunk).filter(|chunk| !chunk.is_empty()));
     }
 
-    /// With `head` before them.
-    pub(crate) fn after(self, head: Bytes) -> Chunks {
+    /// Prepends `head`.
+    pub(crate) fn prepend(self, head: Bytes) -> Chunks {
         std::iter::once(head).chain(self).collect()
     }
 }
@@ -75,15 +77,15 @@ impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
-        self.all.pop_front().inspect(|chunk| self.bytes -= chunk.len())
+        self.queue.pop_front().inspect(|chunk| self.bytes -= chunk.len())
     }
 }
 
 impl FromIterator<Bytes> for Chunks {
     fn from_iter<I: IntoIterator<Item = Bytes>>(chunks: I) -> Self {
-        let mut all = Chunks::default();
-        chunks.into_iter().for_each(|chunk| all.push_back(chunk));
-        all
+        let mut collected = Chunks::default();
+        chunks.into_iter().for_each(|chunk| collected.push_back(chunk));
+        collected
     }
 }
 
@@ -96,7 +98,7 @@ impl http_body::Body for Chunks {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.all.is_empty()
+        self.queue.is_empty()
     }
 
     fn size_hint(&self) -> SizeHint {

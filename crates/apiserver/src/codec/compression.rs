@@ -1,7 +1,5 @@
-//! gzip of large answers (spec/api.md 1).
-//!
-//! In: a finished answer and whether its client takes gzip. Out: the answer, compressed when it is large. Never: a stream (watches,
-//! followed logs).
+//! Compresses large responses with gzip (spec/api.md 1). Streams such as watches and followed logs
+//! are not compressed.
 
 use std::io::Write;
 
@@ -11,21 +9,22 @@ use http::{HeaderMap, HeaderValue, Response, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
 
-/// Shortest body that is compressed, in bytes.
+/// Bodies larger than this many bytes are compressed.
 pub const MIN_COMPRESSED_BYTES: u64 = 128 * 1024;
 
-/// Whether a client asks for gzip (`gzip;q=0` refuses it).
-pub(crate) fn wanted(headers: &HeaderMap) -> bool {
-    let texts = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    texts.flat_map(|text| text.split(',')).any(|clause| {
+/// Returns whether the client accepts gzip. `gzip;q=0` declines it.
+pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|text| text.split(',')).any(|clause| {
         let mut parts = clause.split(';').map(str::trim);
         let coding = parts.next().unwrap_or_default();
-        let refused = parts.any(|part| part.strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0)));
-        coding.eq_ignore_ascii_case("gzip") && !refused
+        let is_declined = parts.any(|part| part.strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0)));
+        coding.eq_ignore_ascii_case("gzip") && !is_declined
     })
 }
 
-/// `seat` is kept until the work is done, also when nobody waits for that any more.
+/// Compresses a large response. `seat` is held until compression finishes, even if the request is
+/// cancelled.
 pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Body>, seat: &mut S) -> Response<Body> {
     let large = response.body().size_hint().exact().is_some_and(|length| length > MIN_COMPRESSED_BYTES);
     if !large || response.headers().contains_key(header::CONTENT_ENCODING) {
@@ -36,13 +35,13 @@ pub(crate) async fn compress<S: Default + Send + 'static>(response: Response<Bod
     let Ok(plain) = body.collect().await.map(http_body_util::Collected::to_bytes) else {
         return Response::from_parts(parts, Body::empty());
     };
-    let (source, kept) = (plain.clone(), std::mem::take(seat));
+    let (source, held_seat) = (plain.clone(), std::mem::take(seat));
     let compressed = tokio::task::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::with_capacity(source.len() / 8), Compression::fast());
-        (encoder.write_all(&source).and_then(|()| encoder.finish()).ok(), kept)
+        (encoder.write_all(&source).and_then(|()| encoder.finish()).ok(), held_seat)
     });
-    let (compressed, kept) = compressed.await.unwrap_or_default();
-    *seat = kept;
+    let (compressed, held_seat) = compressed.await.unwrap_or_default();
+    *seat = held_seat;
     let Some(compressed) = compressed else { return Response::from_parts(parts, Body::from(plain)) };
     parts.headers.remove(header::CONTENT_LENGTH);
     parts.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -57,7 +56,7 @@ mod tests {
     use std::io::Read;
 
     #[test]
-    fn who_wants_it() {
+    fn parses_accept_encoding() {
         for (text, expected) in [
             ("gzip", true),
             ("deflate, GZIP;q=0.5", true),
@@ -68,12 +67,12 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT_ENCODING, text.parse().unwrap());
-            assert_eq!(wanted(&headers), expected, "{text}");
+            assert_eq!(accepts_gzip(&headers), expected, "{text}");
         }
     }
 
     #[tokio::test]
-    async fn only_what_is_large() {
+    async fn compresses_only_large_bodies() {
         let small = compress(Response::new(Body::from("x")), &mut ()).await;
         assert!(!small.headers().contains_key(header::CONTENT_ENCODING));
         let text = "x".repeat(200_000);
@@ -82,8 +81,8 @@ mod tests {
         assert_eq!(seat, Some("mine"));
         assert_eq!(large.headers()[header::CONTENT_ENCODING], "gzip");
         let bytes = large.into_body().collect().await.unwrap().to_bytes();
-        let mut read = String::new();
-        flate2::read::GzDecoder::new(&bytes[..]).read_to_string(&mut read).unwrap();
-        assert!(bytes.len() < 2000 && read == text);
+        let mut decompressed = String::new();
+        flate2::read::GzDecoder::new(&bytes[..]).read_to_string(&mut decompressed).unwrap();
+        assert!(bytes.len() < 2000 && decompressed == text);
     }
 }

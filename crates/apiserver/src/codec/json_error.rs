@@ -1,16 +1,14 @@
-//! What clients hear about a body that is no JSON.
-//!
-//! In: the bytes. Out: the refusal, in the words that upstream's parser has for the same fault. Never: more than the first bytes of a body
-//! in a message.
+//! Reports JSON syntax errors in the wording of upstream's parser. Messages quote only the first
+//! few bytes of the body.
 
 use piecework_api::{kinds::Kind, status::Status};
 use serde::de::IgnoredAny;
 
-/// Bytes of the body that a refusal shows.
-const SHOWN_BYTES: usize = 30;
+/// Number of body bytes quoted in an error.
+const MAX_QUOTED_BYTES: usize = 30;
 
-/// How faults are called here, and what upstream says where the wrong character stood.
-const PLACES: &[(&str, &str)] = &[
+/// Maps `serde_json` messages to upstream's description of where the invalid character occurred.
+const ERROR_CONTEXTS: &[(&str, &str)] = &[
     ("expected value", "looking for beginning of value"),
     ("key must be a string", "looking for beginning of object key string"),
     ("expected `:`", "after object key"),
@@ -19,32 +17,33 @@ const PLACES: &[(&str, &str)] = &[
     ("trailing characters", "after top-level value"),
 ];
 
-/// 400 for an object of this kind; None when the body is JSON, or wrong in a way that has no such words.
-pub(crate) fn refusal(kind: &Kind, bytes: &[u8]) -> Option<Status> {
-    let fault = fault(bytes)?;
-    let shown = &bytes[..bytes.len().min(SHOWN_BYTES)];
-    let more = if bytes.len() > SHOWN_BYTES { " ..." } else { "" };
+/// Builds the 400 status for a malformed object of `kind`. Returns `None` if the body is valid JSON
+/// or the error has no upstream equivalent.
+pub(crate) fn to_status(kind: &Kind, bytes: &[u8]) -> Option<Status> {
+    let description = describe_syntax_error(bytes)?;
+    let quoted = &bytes[..bytes.len().min(MAX_QUOTED_BYTES)];
+    let ellipsis = if bytes.len() > MAX_QUOTED_BYTES { " ..." } else { "" };
     let start = match bytes.first() {
         None => "<empty>".to_owned(),
-        Some(b'{') => String::from_utf8_lossy(shown).into_owned(),
-        Some(_) => hex::encode(shown),
+        Some(b'{') => String::from_utf8_lossy(quoted).into_owned(),
+        Some(_) => hex::encode(quoted),
     };
     Some(Status::bad_request(format!(
-        "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {fault} ({start}{more})",
+        "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {description} ({start}{ellipsis})",
         kind.kind
     )))
 }
 
-fn fault(bytes: &[u8]) -> Option<String> {
+fn describe_syntax_error(bytes: &[u8]) -> Option<String> {
     let error = serde_json::from_slice::<IgnoredAny>(bytes).err()?;
     if error.is_eof() {
         return Some("unexpected end of JSON input".to_owned());
     }
     let text = error.to_string();
-    let (_, place) = PLACES.iter().find(|(ours, _)| text.starts_with(ours))?;
+    let (_, context) = ERROR_CONTEXTS.iter().find(|(prefix, _)| text.starts_with(prefix))?;
     let line = bytes.split(|byte| *byte == b'\n').nth(error.line().checked_sub(1)?)?;
     let character = char::from(*line.get(error.column().checked_sub(1)?)?);
-    Some(format!("invalid character {character:?} {place}"))
+    Some(format!("invalid character {character:?} {context}"))
 }
 
 #[cfg(test)]
@@ -53,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_of_faults() {
+    fn matches_upstream_messages() {
         let kind = piecework_api::kinds::by_kind("batch/v1", "Job").unwrap();
         for (body, expected) in [
             ("", "unexpected end of JSON input (<empty>)"),
@@ -69,10 +68,10 @@ mod tests {
                 "invalid character 'x' looking for beginning of value ({\"a\":x, \"bbbbbbbbbbbbbbbbbbbbb ...)",
             ),
         ] {
-            let message = refusal(kind, body.as_bytes()).unwrap().message;
+            let message = to_status(kind, body.as_bytes()).unwrap().message;
             let start = "the object provided is unrecognized (must be of type Job): couldn't get version/kind; json parse error: ";
             assert_eq!(message.strip_prefix(start), Some(expected), "{body}");
         }
-        assert!(refusal(kind, b"{}").is_none());
+        assert!(to_status(kind, b"{}").is_none());
     }
 }

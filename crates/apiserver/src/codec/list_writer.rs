@@ -1,7 +1,7 @@
-//! The answer to a list, written one object after the other (spec/api.md 5, 6.3).
+//! Encodes a list response incrementally, as objects, a Table or metadata (spec/api.md 5, 6.3).
 //!
-//! In: the objects that were found, then where the list ends. Out: a list, a Table, or metadata only, in the encoding that was asked for.
-//! Never: all objects decoded at once, which takes some eight times their bytes; but for YAML, which is for people.
+//! Items are processed one at a time, because a decoded object takes about eight times its encoded
+//! size. Only YAML output decodes the whole list.
 
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -16,10 +16,10 @@ use super::{
     response,
 };
 use crate::{
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     offload,
     request::RequestInfo,
-    storage::{list_item::Found, object_json, scan::Listed},
+    storage::{list_item::ListItem, object_json, scan::ScanResult},
 };
 
 pub(crate) struct ListWriter {
@@ -27,77 +27,80 @@ pub(crate) struct ListWriter {
     representation: Representation,
     encoding: Encoding,
     include: Include,
-    /// Ages in a Table are as of this moment.
+    /// The reference time for ages in a Table.
     now: Timestamp,
     items: ChunkWriter,
     is_empty: bool,
 }
 
 impl ListWriter {
+    /// Creates a writer for the negotiated representation and encoding.
+    ///
     /// # Errors
-    /// 406 where no form of a list is acceptable, 400 for a wrong `includeObject`.
-    pub(crate) fn new(request: &RequestInfo, kind: &'static Kind, now: Timestamp) -> Outcome<Self> {
+    ///
+    /// Returns 406 if no list format is acceptable and 400 for an invalid `includeObject`.
+    pub(crate) fn new(request: &RequestInfo, kind: &'static Kind, now: Timestamp) -> ApiResult<Self> {
         let representation = negotiation::representation(&request.headers, Shape::List)?;
-        let shown = match representation {
+        let response_kind = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
             other => other.kind().unwrap_or(kind.kind),
         };
         Ok(ListWriter {
             kind,
             representation,
-            encoding: negotiation::encoding_of(&request.headers, shown),
-            include: render::include(representation, &request.query)?,
+            encoding: negotiation::encoding_for_kind(&request.headers, response_kind),
+            include: render::parse_include(representation, &request.query)?,
             now,
             items: ChunkWriter::default(),
             is_empty: true,
         })
     }
 
-    pub(crate) fn add(&mut self, found: Found<'_>) -> Outcome<()> {
+    pub(crate) fn add(&mut self, list_item: ListItem<'_>) -> ApiResult<()> {
         let first = std::mem::take(&mut self.is_empty);
         self.items.write(|out| {
             let is_json = self.encoding != Encoding::Protobuf;
             out.extend(Some(b',').filter(|_| is_json && !first));
             let item = match self.representation {
-                Representation::Object if is_json => return found.write_json(out),
-                Representation::Object => found.object()?,
-                Representation::Metadata { version } => render::metadata_only(&found.object()?, version),
-                Representation::Table { version } => render::row(self.kind, &found.object()?, version, self.include, self.now),
+                Representation::Object if is_json => return list_item.write_json(out),
+                Representation::Object => list_item.into_object()?,
+                Representation::Metadata { version } => render::metadata_only(&list_item.into_object()?, version),
+                Representation::Table { version } => render::row(self.kind, &list_item.into_object()?, version, self.include, self.now),
             };
             if is_json {
-                serde_json::to_writer(out, &item).map_err(unwritable)
+                serde_json::to_writer(out, &item).map_err(encode_error)
             } else {
-                protobuf::list_item(out, &item).ok_or_else(no_message)
+                protobuf::list_item(out, &item).ok_or_else(missing_protobuf_error)
             }
         })
     }
 
-    pub(crate) fn finish(mut self, listed: &Listed) -> Outcome<Response<Body>> {
-        let (head, field) = self.head(listed);
+    pub(crate) fn finish(mut self, list_meta: &ScanResult) -> ApiResult<Response<Body>> {
+        let (head, field) = self.head(list_meta);
         if self.encoding == Encoding::Protobuf {
             let items = self.items.finish();
-            let head = protobuf::list_head(&head, items.bytes()).ok_or_else(no_message)?;
-            return Ok(response::with_body(StatusCode::OK, PROTOBUF, Body::new(items.after(head.into()))));
+            let head = protobuf::list_head(&head, items.bytes()).ok_or_else(missing_protobuf_error)?;
+            return Ok(response::with_body(StatusCode::OK, PROTOBUF, Body::new(items.prepend(head.into()))));
         }
-        let mut head = object_json::line(&head).trim_ascii_end().to_vec();
+        let mut head = object_json::encode_line(&head).trim_ascii_end().to_vec();
         // Its closing brace comes after the items.
         head.pop();
         head.extend_from_slice(format!(",\"{field}\":[").as_bytes());
         self.items.write(|out| out.extend_from_slice(b"]}\n"));
-        let whole = self.items.finish().after(head.into());
+        let body = self.items.finish().prepend(head.into());
         match self.encoding {
-            Encoding::Yaml => offload::compute(whole.bytes(), || as_yaml(whole)),
-            _ => Ok(response::with_body(StatusCode::OK, "application/json", Body::new(whole))),
+            Encoding::Yaml => offload::compute(body.bytes(), || to_yaml(body)),
+            _ => Ok(response::with_body(StatusCode::OK, "application/json", Body::new(body))),
         }
     }
 
-    /// All but the items, and the name of the field that has those.
-    fn head(&self, listed: &Listed) -> (Value, &'static str) {
+    /// Returns the list without its items, and the name of the items field.
+    fn head(&self, list_meta: &ScanResult) -> (Value, &'static str) {
         let mut metadata = Map::new();
-        metadata.insert("resourceVersion", listed.revision.to_string().into());
-        if let Some(token) = &listed.token {
+        metadata.insert("resourceVersion", list_meta.revision.to_string().into());
+        if let Some(token) = &list_meta.token {
             metadata.insert("continue", token.encode().into());
-            if let Some(remaining) = listed.remaining.filter(|remaining| *remaining > 0) {
+            if let Some(remaining) = list_meta.remaining.filter(|remaining| *remaining > 0) {
                 metadata.insert("remainingItemCount", remaining.into());
             }
         }
@@ -110,17 +113,18 @@ impl ListWriter {
     }
 }
 
-fn as_yaml(json: Chunks) -> Outcome<Response<Body>> {
-    let list: Value = serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(unwritable)?;
-    let text = serde_saphyr::to_string(&list).map_err(unwritable)?;
+fn to_yaml(json: Chunks) -> ApiResult<Response<Body>> {
+    let list: Value = serde_json::from_slice(&json.collect::<Vec<_>>().concat()).map_err(encode_error)?;
+    let text = serde_saphyr::to_string(&list).map_err(encode_error)?;
     Ok(response::with_type(StatusCode::OK, negotiation::YAML, text.into()))
 }
 
-fn unwritable(error: impl std::fmt::Display) -> Failure {
-    Status::internal(format!("the list cannot be written: {error}")).into()
+fn encode_error(error: impl std::fmt::Display) -> ApiError {
+    Status::internal(format!("failed to encode the list: {error}")).into()
 }
 
-/// Not to be expected: every stored kind has one, and Tables are never written so.
-fn no_message() -> Failure {
-    unwritable("it has no protobuf message")
+/// Should be unreachable: every stored kind has a protobuf message, and Tables are never encoded as
+/// protobuf.
+fn missing_protobuf_error() -> ApiError {
+    encode_error("the kind has no protobuf message")
 }

@@ -1,7 +1,7 @@
 //! Content negotiation (spec/api.md 1.1, 5).
 //!
-//! In: Accept headers. Out: the representation to answer with, and the bytes to write it in. Never: a silent change of type: no acceptable
-//! clause is 406.
+//! Selects a representation and an encoding from the Accept header. If no clause can be satisfied,
+//! the request fails with 406.
 
 use std::borrow::Cow;
 
@@ -9,12 +9,12 @@ use http::{HeaderMap, header::ACCEPT};
 use piecework_api::status::Status;
 use piecework_json::Value;
 
-use crate::error::Outcome;
+use crate::error::ApiResult;
 
-/// Most clauses of an Accept header that are looked at; real clients send three.
+/// Maximum number of Accept clauses considered. Real clients send about three.
 pub(crate) const MAX_ACCEPT_CLAUSES: usize = 64;
 
-/// What objects are turned into on the way out.
+/// The form in which objects are returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Representation {
     Object,
@@ -29,7 +29,7 @@ pub(crate) enum Representation {
 }
 
 impl Representation {
-    /// The kind that objects are turned into; None when they stay what they are.
+    /// Returns the kind that objects are converted to, or `None` if they are not converted.
     pub(crate) fn kind(self) -> Option<&'static str> {
         match self {
             Representation::Object => None,
@@ -39,25 +39,25 @@ impl Representation {
     }
 }
 
-/// How an answer is written.
+/// The wire format of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Json,
     Protobuf,
-    /// For people; a watch has no such form.
+    /// Not available for watches.
     Yaml,
 }
 
-/// The media type of protobuf bodies and answers.
+/// The media type of protobuf requests and responses.
 pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 pub(crate) const YAML: &str = "application/yaml";
-/// What the message of a 406 lists.
-const ACCEPTED: &[&str] = &["application/json", YAML, PROTOBUF];
+/// The media types listed in a 406 message.
+const MEDIA_TYPES: &[&str] = &["application/json", YAML, PROTOBUF];
 
-/// The same for a watch, whose events follow each other.
-const STREAMED: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+/// The media types listed in a 406 message for a watch.
+const WATCH_MEDIA_TYPES: &[&str] = &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
 
-/// What the answer holds: the list form of metadata is only for collections, the single form for the rest.
+/// The shape of a response. It determines whether the list or the single form of metadata applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
     One,
@@ -68,9 +68,9 @@ pub(crate) enum Shape {
 /// One clause of an Accept header.
 #[derive(Debug, Clone)]
 pub(crate) struct Clause<'a> {
-    /// In lower case.
+    /// The lowercase media type.
     pub(crate) media: Cow<'a, str>,
-    /// As they were written, parted by semicolons.
+    /// The raw, semicolon-separated parameters.
     parameters: &'a str,
     quality: u32,
 }
@@ -85,7 +85,7 @@ impl<'a> Clause<'a> {
         matches!(&*self.media, "application/json" | "*/*" | "application/*")
     }
 
-    /// The version of `meta.k8s.io` that objects are to be turned into, if there is such a one.
+    /// Returns the requested `meta.k8s.io` version if it is supported.
     fn version(&self) -> Option<&'static str> {
         match (self.parameter("g"), self.parameter("v")) {
             (Some("meta.k8s.io"), Some("v1")) => Some("v1"),
@@ -94,7 +94,7 @@ impl<'a> Clause<'a> {
         }
     }
 
-    /// None for what objects are never written in. Tables have no protobuf form.
+    /// Returns `None` for an unsupported media type. Tables have no protobuf form.
     fn encoding(&self) -> Option<Encoding> {
         match &*self.media {
             PROTOBUF => (self.parameter("as") != Some("Table")).then_some(Encoding::Protobuf),
@@ -104,19 +104,20 @@ impl<'a> Clause<'a> {
     }
 }
 
-/// The clauses by falling quality, then position; those with q=0 dropped. No header means anything.
+/// Returns the clauses ordered by descending quality, then position, omitting those with `q=0`. A
+/// missing header means `*/*`.
 pub(crate) fn clauses(headers: &HeaderMap) -> Vec<Clause<'_>> {
-    let texts = || headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    if texts().all(|text| text.trim().is_empty()) {
-        return Vec::from_iter(clause("*/*"));
+    let values = || headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    if values().all(|text| text.trim().is_empty()) {
+        return Vec::from_iter(parse_clause("*/*"));
     }
-    let mut clauses: Vec<Clause> = texts().flat_map(|text| text.split(',')).take(MAX_ACCEPT_CLAUSES).filter_map(clause).collect();
+    let mut clauses: Vec<Clause> = values().flat_map(|text| text.split(',')).take(MAX_ACCEPT_CLAUSES).filter_map(parse_clause).collect();
     clauses.retain(|clause| clause.quality > 0);
     clauses.sort_by_key(|clause| std::cmp::Reverse(clause.quality));
     clauses
 }
 
-fn clause(text: &str) -> Option<Clause<'_>> {
+fn parse_clause(text: &str) -> Option<Clause<'_>> {
     let (media, parameters) = text.split_once(';').unwrap_or((text, ""));
     let media = Some(media.trim()).filter(|media| !media.is_empty())?;
     let media = if media.bytes().any(|byte| byte.is_ascii_uppercase()) { media.to_ascii_lowercase().into() } else { media.into() };
@@ -125,14 +126,14 @@ fn clause(text: &str) -> Option<Clause<'_>> {
     Some(Clause { quality: (quality.clamp(0.0, 1.0) * 1000.0) as u32, ..clause })
 }
 
-/// Whether objects are wanted as they are and in JSON, in the usual words.
-fn is_plain(headers: &HeaderMap) -> bool {
+/// Returns whether the Accept header is absent or exactly `application/json`.
+fn is_plain_json(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().all(|value| value == "application/json")
 }
 
-/// Chooses the representation of an object answer.
-pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> Outcome<Representation> {
-    if is_plain(headers) {
+/// Negotiates the representation of a response.
+pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> ApiResult<Representation> {
+    if is_plain_json(headers) {
         return Ok(Representation::Object);
     }
     for clause in clauses(headers) {
@@ -151,32 +152,33 @@ pub(crate) fn representation(headers: &HeaderMap, shape: Shape) -> Outcome<Repre
         }
     }
     let only_streaming_fails = shape == Shape::Watch && representation(headers, Shape::One).is_ok();
-    Err(Status::not_acceptable(if only_streaming_fails { STREAMED } else { ACCEPTED }).into())
+    Err(Status::not_acceptable(if only_streaming_fails { WATCH_MEDIA_TYPES } else { MEDIA_TYPES }).into())
 }
 
-/// Refuses a client that wants only what this answer cannot be turned into: reviews and the like have no rows.
-pub(crate) fn untransformed(headers: &HeaderMap) -> Outcome<()> {
-    let fits = |clause: &Clause| clause.encoding().is_some() && clause.parameter("as").is_none();
-    if clauses(headers).iter().any(fits) { Ok(()) } else { Err(Status::not_acceptable(ACCEPTED).into()) }
+/// Fails with 406 if the client accepts only converted representations. Reviews and similar
+/// responses have no Table form.
+pub(crate) fn require_untransformed(headers: &HeaderMap) -> ApiResult<()> {
+    let is_acceptable = |clause: &Clause| clause.encoding().is_some() && clause.parameter("as").is_none();
+    if clauses(headers).iter().any(is_acceptable) { Ok(()) } else { Err(Status::not_acceptable(MEDIA_TYPES).into()) }
 }
 
-/// How to write an answer that was made for these headers: as the first clause says that speaks of such an answer. A Status, which nobody
-/// asks for, is written as the client would get an object.
-pub(crate) fn encoding(headers: &HeaderMap, answer: &Value) -> Encoding {
-    encoding_of(headers, answer["kind"].as_str().unwrap_or_default())
+/// Returns the encoding of the first clause that applies to `response`. A Status uses the encoding
+/// that the requested object would have had.
+pub(crate) fn encoding(headers: &HeaderMap, response: &Value) -> Encoding {
+    encoding_for_kind(headers, response["kind"].as_str().unwrap_or_default())
 }
 
-/// The same for an answer of that kind.
-pub(crate) fn encoding_of(headers: &HeaderMap, kind: &str) -> Encoding {
-    if is_plain(headers) {
+/// Like `encoding`, given only the kind of the response.
+pub(crate) fn encoding_for_kind(headers: &HeaderMap, kind: &str) -> Encoding {
+    if is_plain_json(headers) {
         return Encoding::Json;
     }
     let transformed = ["Table", "PartialObjectMetadata", "PartialObjectMetadataList"].contains(&kind);
-    let speaks_of_it = |clause: &Clause| match clause.parameter("as") {
+    let applies = |clause: &Clause| match clause.parameter("as") {
         None => !transformed,
         Some(transform) => clause.version().is_some() && (transform == kind || kind == "Status"),
     };
-    clauses(headers).iter().filter(|clause| speaks_of_it(clause)).find_map(Clause::encoding).unwrap_or(Encoding::Json)
+    clauses(headers).iter().filter(|clause| applies(clause)).find_map(Clause::encoding).unwrap_or(Encoding::Json)
 }
 
 #[cfg(test)]
@@ -184,7 +186,7 @@ pub(crate) fn encoding_of(headers: &HeaderMap, kind: &str) -> Encoding {
 mod tests {
     use super::*;
 
-    fn chosen(accept: &str, shape: Shape) -> Option<Representation> {
+    fn negotiate(accept: &str, shape: Shape) -> Option<Representation> {
         let mut headers = HeaderMap::new();
         if !accept.is_empty() {
             headers.insert(ACCEPT, accept.parse().unwrap());
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_accept_headers() {
+    fn negotiates_representation() {
         use Representation::{Metadata, Object, Table};
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
         let cases = [
@@ -223,12 +225,12 @@ mod tests {
             ("application/json;q=0.5,application/json;as=Table;v=v1;g=meta.k8s.io", Shape::One, Some(Table { version: "v1" })),
         ];
         for (accept, shape, expected) in cases {
-            assert_eq!(chosen(accept, shape), expected, "{accept} {shape:?}");
+            assert_eq!(negotiate(accept, shape), expected, "{accept} {shape:?}");
         }
     }
 
     #[test]
-    fn table_of_encodings() {
+    fn negotiates_encoding() {
         use Encoding::{Json, Protobuf, Yaml};
         let both = "application/vnd.kubernetes.protobuf,application/json";
         let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
@@ -261,7 +263,7 @@ mod tests {
             if !accept.is_empty() {
                 headers.insert(ACCEPT, accept.parse().unwrap());
             }
-            assert_eq!(encoding_of(&headers, kind), expected, "{accept} {kind}");
+            assert_eq!(encoding_for_kind(&headers, kind), expected, "{accept} {kind}");
         }
     }
 }

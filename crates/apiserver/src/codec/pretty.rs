@@ -1,6 +1,5 @@
-//! Indented JSON for people who look at answers themselves (spec/api.md 1).
-//!
-//! In: a finished answer and what its request says. Out: the same document over many lines. Never: a stream (watches, followed logs).
+//! Pretty-prints JSON responses (spec/api.md 1). Streams such as watches and followed logs are left
+//! unchanged.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -9,15 +8,16 @@ use http_body_util::BodyExt;
 
 use crate::{offload, request::query::Query};
 
-/// Programs that show what they get to a person: how their `User-Agent` begins.
-const SHOWING: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
+/// `User-Agent` prefixes of clients that get pretty output by default.
+const INTERACTIVE_USER_AGENTS: [&str; 3] = ["curl", "Wget", "Mozilla/5.0"];
 
-/// The query decides, then the `Accept` header, then which program it is, as upstream.
-pub(crate) fn wanted(query: &Query, headers: &HeaderMap) -> bool {
-    let texts = || headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
-    let accepted = || texts().any(|text| text.split([',', ';']).any(|part| part.trim() == "pretty=1"));
-    let program = || headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    query.boolean("pretty").unwrap_or_else(|| accepted() || SHOWING.iter().any(|name| program().starts_with(name)))
+/// Returns whether to pretty-print. As upstream, the query takes precedence, then the `Accept`
+/// header, then the user agent.
+pub(crate) fn is_requested(query: &Query, headers: &HeaderMap) -> bool {
+    let values = || headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
+    let accepted = || values().any(|text| text.split([',', ';']).any(|part| part.trim() == "pretty=1"));
+    let user_agent = || headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    query.boolean("pretty").unwrap_or_else(|| accepted() || INTERACTIVE_USER_AGENTS.iter().any(|name| user_agent().starts_with(name)))
 }
 
 pub(crate) async fn indent(response: Response<Body>) -> Response<Body> {
@@ -31,11 +31,11 @@ pub(crate) async fn indent(response: Response<Body>) -> Response<Body> {
         return Response::from_parts(parts, Body::empty());
     };
     let mut indented = Vec::with_capacity(compact.len() * 2);
-    let done = offload::compute(compact.len(), || {
+    let succeeded = offload::compute(compact.len(), || {
         let mut writer = serde_json::Serializer::pretty(&mut indented);
         serde_transcode::transcode(&mut serde_json::Deserializer::from_slice(&compact), &mut writer).is_ok()
     });
-    if !done {
+    if !succeeded {
         return Response::from_parts(parts, Body::from(compact));
     }
     if parts.headers.contains_key(header::CONTENT_LENGTH) {
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_wants_it() {
+    fn detects_pretty_requests() {
         let rows = [
             ("", "", "", false),
             ("", "", "kubectl/v1.33.0", false),
@@ -61,23 +61,23 @@ mod tests {
             ("", "application/json;pretty=1", "", true),
             ("", "application/json", "", false),
         ];
-        for (query, accept, program, expected) in rows {
-            let headers = [(header::ACCEPT, accept), (header::USER_AGENT, program)];
+        for (query, accept, user_agent, expected) in rows {
+            let headers = [(header::ACCEPT, accept), (header::USER_AGENT, user_agent)];
             let headers =
                 headers.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name, text.parse().unwrap())).collect();
-            assert_eq!(wanted(&Query::parse(Some(query)), &headers), expected, "{query} {accept} {program}");
+            assert_eq!(is_requested(&Query::parse(Some(query)), &headers), expected, "{query} {accept} {user_agent}");
         }
     }
 
     #[tokio::test]
-    async fn the_same_in_many_lines() {
-        let answer = |kind: &'static str| {
+    async fn indents_only_json() {
+        let respond = |kind: &'static str| {
             let mut response = Response::new(Body::from("{\"b\":[1,{}],\"a\":\"x\"}\n"));
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
             indent(response)
         };
         let text = |response: Response<Body>| async { response.into_body().collect().await.unwrap().to_bytes() };
-        assert_eq!(text(answer("application/json").await).await, "{\n  \"b\": [\n    1,\n    {}\n  ],\n  \"a\": \"x\"\n}");
-        assert_eq!(text(answer("application/yaml").await).await, "{\"b\":[1,{}],\"a\":\"x\"}\n");
+        assert_eq!(text(respond("application/json").await).await, "{\n  \"b\": [\n    1,\n    {}\n  ],\n  \"a\": \"x\"\n}");
+        assert_eq!(text(respond("application/yaml").await).await, "{\"b\":[1,{}],\"a\":\"x\"}\n");
     }
 }

@@ -1,6 +1,5 @@
-//! Objects in the representation that was negotiated (spec/api.md 5).
-//!
-//! In: objects. Out: the object, a Table, or metadata only. Never: a Status turned into a Table.
+//! Converts objects to the negotiated representation: unchanged, a Table or metadata only
+//! (spec/api.md 5).
 
 use std::sync::Arc;
 
@@ -14,9 +13,9 @@ use piecework_api::{
 use piecework_json::{Map, Value, fields_of, json};
 
 use super::{negotiation::Representation, response::Content};
-use crate::{clock::Clock, error::Outcome, request::query::Query, storage::cache::Decoded};
+use crate::{clock::Clock, error::ApiResult, request::query::Query, storage::cache::DecodedObject};
 
-/// Which object a Table row carries.
+/// The part of the object that a Table row includes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Include {
     Metadata,
@@ -24,43 +23,43 @@ pub(crate) enum Include {
     None,
 }
 
-/// Only a Table looks at the query.
-pub(crate) fn include(representation: Representation, query: &Query) -> Outcome<Include> {
-    match query.text("includeObject").filter(|_| matches!(representation, Representation::Table { .. })) {
+/// Parses `includeObject`, which applies only to Tables.
+pub(crate) fn parse_include(representation: Representation, query: &Query) -> ApiResult<Include> {
+    match query.non_empty("includeObject").filter(|_| matches!(representation, Representation::Table { .. })) {
         None | Some("Metadata") => Ok(Include::Metadata),
         Some("Object") => Ok(Include::Object),
         Some("None") => Ok(Include::None),
         Some(other) => {
-            let wrong = FieldError::invalid("includeObject", other, "must be 'Metadata', 'Object', 'None', or empty");
-            Err(Status::bad_request(format!("Unable to convert to Table as requested: {wrong}")).into())
+            let error = FieldError::invalid("includeObject", other, "must be 'Metadata', 'Object', 'None', or empty");
+            Err(Status::bad_request(format!("Unable to convert to Table as requested: {error}")).into())
         }
     }
 }
 
-pub(crate) fn one(clock: &Clock, kind: &Kind, object: Value, representation: Representation, query: &Query) -> Outcome<Value> {
+pub(crate) fn convert(clock: &Clock, kind: &Kind, object: Value, representation: Representation, query: &Query) -> ApiResult<Value> {
     match representation {
         Representation::Object => Ok(object),
         Representation::Metadata { version } => Ok(metadata_only(&object, version)),
         Representation::Table { version } => {
-            let include = include(representation, query)?;
+            let include = parse_include(representation, query)?;
             let mut metadata = Map::new();
             metadata.insert("resourceVersion", meta::resource_version(&object).into());
-            Ok(table_of(clock, kind, &object, metadata, version, include, true))
+            Ok(single_row_table(clock, kind, &object, metadata, version, include, true))
         }
     }
 }
 
-/// The same of an object that others share: its own bytes when it is wanted as it is.
-pub(crate) fn stored(clock: &Clock, kind: &Kind, stored: &Arc<Decoded>, representation: Representation, query: &Query) -> Outcome<Content> {
+/// Like `convert`, for a cached object. Reuses its encoded bytes if no conversion is needed.
+pub(crate) fn convert_stored(clock: &Clock, kind: &Kind, stored: &Arc<DecodedObject>, representation: Representation, query: &Query) -> ApiResult<Content> {
     Ok(match representation {
         Representation::Object => Content::Shared(stored.clone()),
-        _ => Content::Own(one(clock, kind, stored.object.clone(), representation, query)?),
+        _ => Content::Owned(convert(clock, kind, stored.object.clone(), representation, query)?),
     })
 }
 
-/// Without the copy that `json!` makes of each value inside it.
-fn with_all(mut head: Value, field: &str, all: Vec<Value>) -> Value {
-    head[field] = Value::Array(all);
+/// Sets `field` to `items`, avoiding the copies that `json!` would make.
+fn with_array(mut head: Value, field: &str, items: Vec<Value>) -> Value {
+    head[field] = Value::Array(items);
     head
 }
 
@@ -68,8 +67,9 @@ pub(crate) fn metadata_only(object: &Value, version: &str) -> Value {
     json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": object["metadata"]})
 }
 
-/// The JSON of an object as a line in that representation. None: that needs the object.
-pub(crate) fn written(mut object: Vec<u8>, representation: Representation) -> Option<Content> {
+/// Converts an object's raw JSON to a newline-terminated response. Returns `None` if the
+/// representation requires decoding it.
+pub(crate) fn convert_raw(mut object: Vec<u8>, representation: Representation) -> Option<Content> {
     match representation {
         Representation::Object => object.push(b'\n'),
         Representation::Metadata { version } => {
@@ -79,15 +79,15 @@ pub(crate) fn written(mut object: Vec<u8>, representation: Representation) -> Op
         }
         Representation::Table { .. } => return None,
     }
-    Some(Content::Written(object.into()))
+    Some(Content::RawJson(object.into()))
 }
 
-/// A Table of one row; `columns` is false for all but the first event of a watch.
-pub(crate) fn table_of(clock: &Clock, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
-    with_all(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, clock())])
+/// Builds a Table with one row. In a watch, `columns` is true only for the first event.
+pub(crate) fn single_row_table(clock: &Clock, kind: &Kind, object: &Value, metadata: Map, version: &str, include: Include, columns: bool) -> Value {
+    with_array(table_head(kind, metadata, version, columns), "rows", vec![row(kind, object, version, include, clock())])
 }
 
-/// A Table without its rows.
+/// Builds a Table without rows.
 pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: bool) -> Value {
     let definitions = if columns { table::columns(kind) } else { Value::Null };
     json!({"kind": "Table", "apiVersion": format!("meta.k8s.io/{version}"), "metadata": metadata, "columnDefinitions": definitions})
@@ -95,7 +95,7 @@ pub(crate) fn table_head(kind: &Kind, metadata: Map, version: &str, columns: boo
 
 pub(crate) fn row(kind: &Kind, object: &Value, version: &str, include: Include, now: Timestamp) -> Value {
     let (cells, conditions) = table::row(kind, object, now);
-    let mut row = with_all(json!({}), "cells", cells);
+    let mut row = with_array(json!({}), "cells", cells);
     if let Some(conditions) = conditions {
         row["conditions"] = conditions;
     }

@@ -1,6 +1,4 @@
-//! Responses.
-//!
-//! In: values, Statuses, texts, warnings. Out: HTTP responses with the headers of spec/api.md 1. Never: a decision about the request.
+//! Builds HTTP responses with the headers described in spec/api.md 1.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -14,80 +12,82 @@ use serde::Serialize;
 
 use super::negotiation::{self, Encoding, PROTOBUF, YAML};
 use crate::{
-    error::Failure,
-    storage::{cache::Decoded, object_json},
+    error::ApiError,
+    storage::{cache::DecodedObject, object_json},
 };
 
-/// Most `Warning` headers of one response; the rest is dropped (clients bound the size of headers).
+/// Maximum number of `Warning` headers per response. The rest are dropped, because clients limit
+/// header size.
 pub const MAX_WARNINGS: usize = 50;
-/// Most bytes of one warning's text.
+/// Maximum length of a warning in bytes.
 pub const MAX_WARNING_BYTES: usize = 1024;
 
 pub(crate) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// An answer that a handler made: a JSON value with a code, and warnings.
+/// A handler's response before it is encoded.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) code: StatusCode,
     pub(crate) body: Content,
     pub(crate) warnings: Vec<String>,
 }
 
-/// The JSON of an answer.
+/// The body of an `ApiResponse`.
 #[derive(Debug)]
 pub(crate) enum Content {
-    Own(Value),
-    /// As it is stored, with the bytes that watchers get too.
-    Shared(Arc<Decoded>),
-    /// With the end of the line, for a client that reads JSON.
-    Written(Bytes),
+    Owned(Value),
+    /// A cached object, whose encoded bytes are shared with watchers.
+    Shared(Arc<DecodedObject>),
+    /// Newline-terminated JSON, for clients that negotiated JSON.
+    RawJson(Bytes),
 }
 
 impl From<Value> for Content {
     fn from(value: Value) -> Self {
-        Content::Own(value)
+        Content::Owned(value)
     }
 }
 
-impl Answer {
+impl ApiResponse {
     pub(crate) fn ok(body: impl Into<Content>) -> Self {
-        Answer { code: StatusCode::OK, body: body.into(), warnings: Vec::new() }
+        ApiResponse { code: StatusCode::OK, body: body.into(), warnings: Vec::new() }
     }
 
     pub(crate) fn created(body: impl Into<Content>) -> Self {
-        Answer { code: StatusCode::CREATED, body: body.into(), warnings: Vec::new() }
+        ApiResponse { code: StatusCode::CREATED, body: body.into(), warnings: Vec::new() }
     }
 
-    pub(crate) fn warned(mut self, warnings: Vec<String>) -> Self {
+    pub(crate) fn with_warnings(mut self, warnings: Vec<String>) -> Self {
         self.warnings.extend(warnings);
         self
     }
 
-    /// `headers`: those of the request, which say how the answer is to be written.
+    /// Encodes the response as negotiated by the request's `headers`.
     pub(crate) fn into_response(self, headers: &HeaderMap) -> Response<Body> {
         let mut response = match &self.body {
-            Content::Own(value) => encoded(self.code, value, headers),
-            Content::Written(json) => with_type(self.code, "application/json", json.clone()),
+            Content::Owned(value) => encode(self.code, value, headers),
+            Content::RawJson(json) => with_type(self.code, "application/json", json.clone()),
             Content::Shared(stored) => match negotiation::encoding(headers, &stored.object) {
                 Encoding::Protobuf => with_type(self.code, PROTOBUF, stored.protobuf()),
-                Encoding::Yaml => encoded(self.code, &stored.object, headers),
+                Encoding::Yaml => encode(self.code, &stored.object, headers),
                 Encoding::Json => with_type(self.code, "application/json", stored.json()),
             },
         };
-        warn(response.headers_mut(), &self.warnings);
+        add_warnings(response.headers_mut(), &self.warnings);
         response
     }
 }
 
-/// As it is wanted, if the answer has such a form, else in JSON: clients decide by the Content-Type.
-fn encoded(code: StatusCode, value: &Value, headers: &HeaderMap) -> Response<Body> {
-    let other = match negotiation::encoding(headers, value) {
+/// Encodes `value` as negotiated, falling back to JSON if it has no such form. Clients decode by
+/// Content-Type.
+fn encode(code: StatusCode, value: &Value, headers: &HeaderMap) -> Response<Body> {
+    let non_json = match negotiation::encoding(headers, value) {
         Encoding::Protobuf => protobuf::encode(value).map(|bytes| (PROTOBUF, bytes)),
         Encoding::Yaml => serde_saphyr::to_string(value).ok().map(|text| (YAML, text.into_bytes())),
         Encoding::Json => None,
     };
-    other.map_or_else(
-        || with_type(code, "application/json", object_json::line(value)),
+    non_json.map_or_else(
+        || with_type(code, "application/json", object_json::encode_line(value)),
         |(content_type, bytes)| with_type(code, content_type, bytes.into()),
     )
 }
@@ -117,11 +117,12 @@ pub(crate) fn with_body(code: StatusCode, content_type: &'static str, body: Body
     response
 }
 
-/// The response of a refusal of a request with these headers. `nosniff` because a Status may quote the request.
-pub(crate) fn failure(failure: &Failure, headers: &HeaderMap) -> Response<Body> {
+/// Builds the error response for a request with `headers`. Sets `nosniff`, because a Status may
+/// quote the request.
+pub(crate) fn failure(failure: &ApiError, headers: &HeaderMap) -> Response<Body> {
     let mut response = match failure {
-        Failure::PageNotFound => text(StatusCode::NOT_FOUND, "404 page not found\n"),
-        Failure::Status(status) => status_response(status, headers),
+        ApiError::PageNotFound => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        ApiError::Status(status) => status_response(status, headers),
     };
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
@@ -129,7 +130,7 @@ pub(crate) fn failure(failure: &Failure, headers: &HeaderMap) -> Response<Body> 
 
 fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = encoded(code, &piecework_json::to_value(status).unwrap_or_default(), headers);
+    let mut response = encode(code, &piecework_json::to_value(status).unwrap_or_default(), headers);
     // Clients retry 429 and 5xx only when this header is there (spec/api.md 6.8).
     if let Some(seconds) = status.details.as_ref().and_then(|details| details.retry_after_seconds) {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
@@ -137,10 +138,10 @@ fn status_response(status: &Status, headers: &HeaderMap) -> Response<Body> {
     response
 }
 
-/// Adds `Warning: 299 - "text"` headers, one for each text.
-pub(crate) fn warn(headers: &mut HeaderMap, warnings: &[String]) {
-    let mut told = HashSet::new();
-    for warning in warnings.iter().filter(|warning| !warning.is_empty() && told.insert(*warning)).take(MAX_WARNINGS) {
+/// Adds a `Warning: 299 - "text"` header for each distinct warning.
+pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
+    let mut seen = HashSet::new();
+    for warning in warnings.iter().filter(|warning| !warning.is_empty() && seen.insert(*warning)).take(MAX_WARNINGS) {
         let mut quoted = String::from("299 - \"");
         for character in warning.chars() {
             if quoted.len() >= MAX_WARNING_BYTES {
@@ -159,16 +160,17 @@ pub(crate) fn warn(headers: &mut HeaderMap, warnings: &[String]) {
     }
 }
 
-/// Drops the body of an answer to HEAD, keeping its length: over HTTP/2 nobody else does.
-pub(crate) fn head_only(response: &mut Response<Body>) {
+/// Drops the body of a HEAD response but keeps its length. The HTTP/2 layer does not do this
+/// itself.
+pub(crate) fn strip_body(response: &mut Response<Body>) {
     if let Some(length) = response.body().size_hint().exact() {
         response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
     *response.body_mut() = Body::empty();
 }
 
-/// Headers that every response carries.
-pub(crate) fn decorate(headers: &mut HeaderMap, audit_id: HeaderValue) {
+/// Adds the headers that every response carries.
+pub(crate) fn add_common_headers(headers: &mut HeaderMap, audit_id: HeaderValue) {
     headers.insert(AUDIT_ID, audit_id);
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache, private"));
 }
@@ -181,11 +183,11 @@ mod tests {
     #[test]
     fn warnings_are_quoted() {
         let mut headers = HeaderMap::new();
-        let twice = "unknown field \"spec.zz\"".to_owned();
-        warn(&mut headers, &[twice.clone(), "a\\b\nc".into(), twice, String::new()]);
-        let all: Vec<&str> = headers.get_all(header::WARNING).iter().map(|v| v.to_str().unwrap()).collect();
-        assert_eq!(all, [r#"299 - "unknown field \"spec.zz\"""#, r#"299 - "a\\b c""#]);
-        warn(&mut headers, &(0..500).map(|number| format!("{number}{}", "x".repeat(5000))).collect::<Vec<_>>());
+        let duplicate = "unknown field \"spec.zz\"".to_owned();
+        add_warnings(&mut headers, &[duplicate.clone(), "a\\b\nc".into(), duplicate, String::new()]);
+        let values: Vec<&str> = headers.get_all(header::WARNING).iter().map(|v| v.to_str().unwrap()).collect();
+        assert_eq!(values, [r#"299 - "unknown field \"spec.zz\"""#, r#"299 - "a\\b c""#]);
+        add_warnings(&mut headers, &(0..500).map(|number| format!("{number}{}", "x".repeat(5000))).collect::<Vec<_>>());
         assert!(headers.len() <= MAX_WARNINGS + 2);
     }
 }

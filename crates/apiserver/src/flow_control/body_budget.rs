@@ -1,7 +1,7 @@
-//! Room for bodies that have arrived, in part or whole, and whose requests have no seat yet.
+//! Limits the memory used by bodies of requests that have no seat yet.
 //!
-//! In: who sends, and bytes as they come. Out: whether there is room for them. Never: all of the room for one sender, however slowly it
-//! sends: nobody may hold more than is still free. So the first can get a half, the next a quarter, and a newcomer finds some.
+//! No sender may hold more than remains free, however slowly it sends. The first sender can use
+//! half of the budget, the next a quarter and so on, which always leaves some for a new one.
 
 use std::{
     collections::BTreeMap,
@@ -10,66 +10,67 @@ use std::{
 
 use crate::identity::Identity;
 
-/// Bytes of bodies that have arrived and wait for their request's seat, or for the rest of the body. One user, or the ServiceAccounts of
-/// one namespace, can get half of them.
-pub const WAITING_BYTES: usize = 256 << 20;
+/// Budget in bytes for request bodies that are incomplete or waiting for a seat. One user, or all
+/// ServiceAccounts of one namespace, can use half of it.
+pub const BODY_BUDGET_BYTES: usize = 256 << 20;
 
 #[derive(Default)]
-pub(crate) struct WaitingBodies(Mutex<Held>);
+pub(crate) struct BodyBudget(Mutex<Usage>);
 
 #[derive(Default)]
-struct Held {
-    all: usize,
-    /// By `sender`; only those who hold some.
+struct Usage {
+    total: usize,
+    /// Usage by `sender_key`. Senders with no usage have no entry.
     by_sender: BTreeMap<u64, usize>,
 }
 
-/// The bytes of one body, until it is dropped.
-pub(crate) struct Arrived<'a> {
-    room: &'a WaitingBodies,
+/// The bytes reserved for one body, released on drop.
+pub(crate) struct Reservation<'a> {
+    budget: &'a BodyBudget,
     sender: u64,
     bytes: usize,
 }
 
-impl WaitingBodies {
-    pub(crate) fn begin(&self, from: &Identity) -> Arrived<'_> {
-        Arrived { room: self, sender: sender(from), bytes: 0 }
+impl BodyBudget {
+    pub(crate) fn reserve(&self, caller: &Identity) -> Reservation<'_> {
+        Reservation { budget: self, sender: sender_key(caller), bytes: 0 }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held> {
+    fn lock(&self) -> MutexGuard<'_, Usage> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whoever has a namespace can make any number of ServiceAccounts in it.
-pub(crate) fn sender(identity: &Identity) -> u64 {
+/// Returns the fairness key of `identity`. ServiceAccounts are grouped by namespace, because its
+/// owner can create any number of them.
+pub(crate) fn sender_key(identity: &Identity) -> u64 {
     let namespace = identity.user.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split(':').next());
-    piecework_fairness::name(namespace.ok_or(&identity.user))
+    piecework_fairness::flow_id(namespace.ok_or(&identity.user))
 }
 
-impl Arrived<'_> {
-    /// Out: whether there is room for them.
+impl Reservation<'_> {
+    /// Reserves `bytes` more. Returns `false` if they exceed the budget.
     #[must_use]
     pub(crate) fn add(&mut self, bytes: usize) -> bool {
-        let mut held = self.room.lock();
-        let own = held.by_sender.get(&self.sender).copied().unwrap_or(0) + bytes;
-        let fits = own + held.all + bytes <= WAITING_BYTES;
+        let mut usage = self.budget.lock();
+        let sender_bytes = usage.by_sender.get(&self.sender).copied().unwrap_or(0) + bytes;
+        let fits = sender_bytes + usage.total + bytes <= BODY_BUDGET_BYTES;
         if fits && bytes > 0 {
-            held.by_sender.insert(self.sender, own);
-            held.all += bytes;
+            usage.by_sender.insert(self.sender, sender_bytes);
+            usage.total += bytes;
             self.bytes += bytes;
         }
         fits
     }
 }
 
-impl Drop for Arrived<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        let mut held = self.room.lock();
-        held.all -= self.bytes;
-        match held.by_sender.get_mut(&self.sender) {
-            Some(own) if *own > self.bytes => *own -= self.bytes,
-            _ => drop(held.by_sender.remove(&self.sender)),
+        let mut usage = self.budget.lock();
+        usage.total -= self.bytes;
+        match usage.by_sender.get_mut(&self.sender) {
+            Some(sender_bytes) if *sender_bytes > self.bytes => *sender_bytes -= self.bytes,
+            _ => drop(usage.by_sender.remove(&self.sender)),
         }
     }
 }
@@ -79,25 +80,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_holds_more_than_is_free() {
-        let room = WaitingBodies::default();
-        // Each body stays, if there was room for it.
+    fn sender_cannot_hold_more_than_remains_free() {
+        let budget = BodyBudget::default();
+        // Successful reservations are held until the end of the test.
         let rows = [
-            ("system:serviceaccount:a:first", WAITING_BYTES / 2, true),
+            ("system:serviceaccount:a:first", BODY_BUDGET_BYTES / 2, true),
             ("system:serviceaccount:a:first", 1, false),
             ("system:serviceaccount:a:second", 1, false),
-            ("a", WAITING_BYTES / 4 + 1, false),
-            ("a", WAITING_BYTES / 4, true),
-            ("system:serviceaccount:b:first", WAITING_BYTES / 8, true),
+            ("a", BODY_BUDGET_BYTES / 4 + 1, false),
+            ("a", BODY_BUDGET_BYTES / 4, true),
+            ("system:serviceaccount:b:first", BODY_BUDGET_BYTES / 8, true),
         ];
         let bodies = rows.map(|(user, bytes, fits)| {
-            let mut body = room.begin(&Identity::new(user, &[]));
+            let mut body = budget.reserve(&Identity::new(user, &[]));
             assert_eq!(body.add(bytes), fits, "{user}: {bytes}");
             body
         });
-        assert_eq!(room.lock().all, WAITING_BYTES / 8 * 7);
+        assert_eq!(budget.lock().total, BODY_BUDGET_BYTES / 8 * 7);
         drop(bodies);
-        let held = room.lock();
-        assert_eq!((held.all, held.by_sender.len()), (0, 0));
+        let usage = budget.lock();
+        assert_eq!((usage.total, usage.by_sender.len()), (0, 0));
     }
 }

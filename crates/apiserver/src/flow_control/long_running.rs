@@ -1,7 +1,8 @@
-//! Requests over sockets that last, and so can have no seat: watches, and streams (logs, exec, attach, port-forward, proxy). ADR 0031.
+//! Limits long-running network requests, which hold no seat: watches and streams such as logs,
+//! exec, attach, port-forward and proxy (ADR 0031).
 //!
-//! In: such requests as they come and go, and whose they are. Out: leave for one more, or 429; the share that one has among all. Never: a
-//! refusal of a user who has few; so many streams that containers and the store find no file descriptor.
+//! Only clients that already have many open get 429. The stream limit leaves file descriptors for
+//! containers and the store.
 
 use std::{
     collections::BTreeMap,
@@ -15,89 +16,91 @@ use piecework_api::status::Status;
 
 use super::Throttle;
 use crate::{
-    error::{FULL_RETRY_SECONDS, Outcome},
-    request::connection::Holder,
+    error::{OVERLOAD_RETRY_SECONDS, ApiResult},
+    request::connection::ClientId,
 };
 
-/// Watches over sockets from which on programs that have many get no more; from twice as many on, users.
-pub const OPEN_WATCHES: usize = 10_000;
-/// The same of streams; a watch over a WebSocket is one too.
-pub const OPEN_STREAMS: usize = 5000;
-/// Fewer where the process may not open so many files for each. A followed log of the server's own node takes four.
+/// Number of network watches at which clients that hold many are rejected. At twice this number,
+/// the limit applies per user.
+pub const MAX_OPEN_WATCHES: usize = 10_000;
+/// The corresponding limit for streams. A WebSocket watch also counts as a stream.
+pub const MAX_OPEN_STREAMS: usize = 5000;
+/// File descriptors budgeted per stream; a low descriptor limit reduces the stream limit. Following
+/// a log on the server's own node uses four.
 pub const OPEN_FILES_PER_STREAM: usize = 16;
-/// So many watches or streams of a program or of a user are many.
-pub const MANY_OPEN: usize = 100;
+/// Number of watches or streams that a client or user may always have open.
+pub const GUARANTEED_OPEN_REQUESTS: usize = 100;
 
-/// Those of one kind.
+/// Counts open watches or open streams.
 #[derive(Debug, Default)]
 pub(crate) struct LongRunning(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    all: usize,
-    users: BTreeMap<u64, OfUser>,
+    total: usize,
+    users: BTreeMap<u64, UserCounts>,
 }
 
 #[derive(Debug, Default)]
-struct OfUser {
-    all: usize,
-    programs: BTreeMap<u64, usize>,
+struct UserCounts {
+    total: usize,
+    clients: BTreeMap<u64, usize>,
 }
 
-/// One of them, which counts until this is dropped.
+/// Counts one watch or stream until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Open {
-    among: Arc<LongRunning>,
-    holder: Holder,
+pub(crate) struct LongRunningPermit {
+    limiter: Arc<LongRunning>,
+    client_id: ClientId,
 }
 
 impl Throttle<'_> {
-    /// None: in this process. Errors: 429 for one too many.
-    pub(crate) fn open_watch(&self) -> Outcome<Option<Open>> {
-        self.request.stop.as_ref().map(|_| self.control.watches.open(self.holder(), OPEN_WATCHES, "watches")).transpose()
+    /// Registers a watch, or fails with 429. Returns `None` for in-process requests.
+    pub(crate) fn open_watch(&self) -> ApiResult<Option<LongRunningPermit>> {
+        self.request.stop.as_ref().map(|_| self.control.watches.open(self.client_id(), MAX_OPEN_WATCHES, "watches")).transpose()
     }
 
-    /// The same; whatever outlives the answer keeps a clone.
-    pub(crate) fn open_stream(&self) -> Outcome<Option<Arc<Open>>> {
-        let most = self.control.open_files_for(OPEN_STREAMS, OPEN_FILES_PER_STREAM);
+    /// Like `open_watch`, for a stream. Tasks that outlive the response must keep a clone.
+    pub(crate) fn open_stream(&self) -> ApiResult<Option<Arc<LongRunningPermit>>> {
+        let limit = self.control.open_files_for(MAX_OPEN_STREAMS, OPEN_FILES_PER_STREAM);
         self.request
             .stop
             .as_ref()
-            .map(|_| self.control.streams.open(self.holder(), most, "logs and other streams").map(Arc::new))
+            .map(|_| self.control.streams.open(self.client_id(), limit, "logs and other streams").map(Arc::new))
             .transpose()
     }
 }
 
-/// The stream counts until the answer is sent or given up.
-pub(crate) fn while_answered(stream: Option<Arc<Open>>, response: Response<Body>) -> Response<Body> {
+/// Holds the permit until the response body is finished or dropped.
+pub(crate) fn hold_during_response(stream: Option<Arc<LongRunningPermit>>, response: Response<Body>) -> Response<Body> {
     let Some(stream) = stream else { return response };
     response.map(|body| {
         Body::new(body.map_err(move |error| {
-            let _kept = &stream;
+            let _permit = &stream;
             error
         }))
     })
 }
 
 impl LongRunning {
-    /// `what`: their name in a refusal.
-    pub(crate) fn open(self: &Arc<Self>, holder @ [user, program]: Holder, most: usize, what: &str) -> Outcome<Open> {
+    /// Acquires a permit, or fails with 429. `label` names the kind of request in the error.
+    pub(crate) fn open(self: &Arc<Self>, client_id @ [user, client]: ClientId, limit: usize, label: &str) -> ApiResult<LongRunningPermit> {
         let mut counts = self.lock();
-        let all = counts.all;
-        let of_user = counts.users.entry(user).or_default();
-        let own = match all / most {
+        let total = counts.total;
+        let user_counts = counts.users.entry(user).or_default();
+        let caller_count = match total / limit {
             0 => 0,
-            1 => of_user.programs.get(&program).copied().unwrap_or_default(),
-            _ => of_user.all,
+            1 => user_counts.clients.get(&client).copied().unwrap_or_default(),
+            _ => user_counts.total,
         };
-        if own >= MANY_OPEN {
-            let message = format!("too many {what} are open: {own} of the server's {all} are yours; end some first");
-            return Err(Status::too_many_requests(message, FULL_RETRY_SECONDS).into());
+        if caller_count >= GUARANTEED_OPEN_REQUESTS {
+            let message = format!("too many {label} are open: {caller_count} of the server's {total} are yours; close some first");
+            return Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
         }
-        *of_user.programs.entry(program).or_default() += 1;
-        of_user.all += 1;
-        counts.all += 1;
-        Ok(Open { among: Arc::clone(self), holder })
+        *user_counts.clients.entry(client).or_default() += 1;
+        user_counts.total += 1;
+        counts.total += 1;
+        Ok(LongRunningPermit { limiter: Arc::clone(self), client_id })
     }
 
     fn lock(&self) -> MutexGuard<'_, Counts> {
@@ -105,27 +108,28 @@ impl LongRunning {
     }
 }
 
-impl Open {
-    /// One part of how many is its share: each user has the same, and in it each program; but none has less than if all were alike.
-    pub(crate) fn parts(&self) -> usize {
-        let ([user, program], counts) = (self.holder, self.among.lock());
-        let parts = |of_user: &OfUser| Some(counts.users.len() * of_user.programs.len() * of_user.programs.get(&program)?);
-        counts.users.get(&user).and_then(parts).map_or(counts.all, |parts| parts.min(counts.all))
+impl LongRunningPermit {
+    /// Returns `n` such that this request's fair share is `1/n`. Users share equally, as do the
+    /// clients of a user, but no request gets less than an even split.
+    pub(crate) fn share_divisor(&self) -> usize {
+        let ([user, client], counts) = (self.client_id, self.limiter.lock());
+        let divisor = |user_counts: &UserCounts| Some(counts.users.len() * user_counts.clients.len() * user_counts.clients.get(&client)?);
+        counts.users.get(&user).and_then(divisor).map_or(counts.total, |divisor| divisor.min(counts.total))
     }
 }
 
-impl Drop for Open {
+impl Drop for LongRunningPermit {
     fn drop(&mut self) {
-        let ([user, program], mut counts) = (self.holder, self.among.lock());
-        counts.all -= 1;
-        let of_user = counts.users.entry(user).or_default();
-        let of_program = of_user.programs.entry(program).or_default();
-        *of_program -= 1;
-        of_user.all -= 1;
-        if *of_program == 0 {
-            of_user.programs.remove(&program);
+        let ([user, client], mut counts) = (self.client_id, self.limiter.lock());
+        counts.total -= 1;
+        let user_counts = counts.users.entry(user).or_default();
+        let client_count = user_counts.clients.entry(client).or_default();
+        *client_count -= 1;
+        user_counts.total -= 1;
+        if *client_count == 0 {
+            user_counts.clients.remove(&client);
         }
-        if of_user.all == 0 {
+        if user_counts.total == 0 {
             counts.users.remove(&user);
         }
     }
@@ -136,45 +140,45 @@ impl Drop for Open {
 mod tests {
     use super::*;
     use crate::{
-        flow_control::body_budget::sender,
+        flow_control::body_budget::sender_key,
         identity::Identity,
-        request::{Origin, shutdown::Stop},
+        request::{Origin, shutdown::ShutdownSignal},
         tests::{CONFIGMAPS, PODS, pod, request, server},
         transport::pipeline::handle,
     };
 
-    fn open(among: &Arc<LongRunning>, holder: Holder, count: usize, most: usize) -> Vec<Open> {
-        (0..count).map_while(|_| among.open(holder, most, "").ok()).collect()
+    fn open(limiter: &Arc<LongRunning>, client_id: ClientId, count: usize, limit: usize) -> Vec<LongRunningPermit> {
+        (0..count).map_while(|_| limiter.open(client_id, limit, "").ok()).collect()
     }
 
     #[test]
-    fn programs_are_refused_first_and_then_their_user() {
-        let among = Arc::new(LongRunning::default());
-        let holders = [[1, 0], [1, 1], [1, 2], [1, 3], [2, 0]];
-        let all = holders.map(|holder| open(&among, holder, usize::MAX, 2 * MANY_OPEN));
-        assert_eq!(all.each_ref().map(Vec::len), [2, 1, 1, 0, 1].map(|times| times * MANY_OPEN));
-        drop(all);
-        assert!(among.lock().users.is_empty());
+    fn limits_clients_before_users() {
+        let limiter = Arc::new(LongRunning::default());
+        let client_ids = [[1, 0], [1, 1], [1, 2], [1, 3], [2, 0]];
+        let permits = client_ids.map(|client_id| open(&limiter, client_id, usize::MAX, 2 * GUARANTEED_OPEN_REQUESTS));
+        assert_eq!(permits.each_ref().map(Vec::len), [2, 1, 1, 0, 1].map(|times| times * GUARANTEED_OPEN_REQUESTS));
+        drop(permits);
+        assert!(limiter.lock().users.is_empty());
     }
 
     #[tokio::test]
-    async fn one_too_many_is_refused_until_another_ends() {
+    async fn rejects_at_limit_until_one_closes() {
         let server = server().await;
         server.post(PODS, &pod("p")).await.expect(201);
         let (flow_control, user) = (&server.api.pipeline.flow_control, Arc::new(Identity::new("admin", &["system:masters"])));
         let (_stop, stopping) = tokio::sync::watch::channel(false);
-        let origin = Origin { caller: Some(Arc::clone(&user)), stop: Some(Stop(stopping)), ..Origin::default() };
+        let origin = Origin { caller: Some(Arc::clone(&user)), stop: Some(ShutdownSignal(stopping)), ..Origin::default() };
         let rows = [
-            (&flow_control.watches, OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
-            (&flow_control.streams, OPEN_STREAMS, format!("{PODS}/p/log"), 204),
+            (&flow_control.watches, MAX_OPEN_WATCHES, format!("{CONFIGMAPS}?watch=1"), 200),
+            (&flow_control.streams, MAX_OPEN_STREAMS, format!("{PODS}/p/log"), 204),
         ];
-        for (among, most, path, code) in rows {
-            let ask = || handle(server.api.pipeline.clone(), origin.clone(), request("GET", &path, &[], Body::empty()));
-            let _others = open(among, [sender(&user), 0], most - 1, most);
-            let last = ask().await;
-            assert_eq!([last.status(), ask().await.status()], [code, 429], "{path}");
+        for (limiter, limit, path, code) in rows {
+            let send = || handle(server.api.pipeline.clone(), origin.clone(), request("GET", &path, &[], Body::empty()));
+            let _others = open(limiter, [sender_key(&user), 0], limit - 1, limit);
+            let last = send().await;
+            assert_eq!([last.status(), send().await.status()], [code, 429], "{path}");
             drop(last);
-            assert_eq!(ask().await.status(), code, "{path}");
+            assert_eq!(send().await.status(), code, "{path}");
         }
     }
 }

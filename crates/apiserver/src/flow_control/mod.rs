@@ -13,16 +13,16 @@ pub(crate) mod seats;
 use std::sync::{Arc, OnceLock};
 
 use self::{
-    intake::OwnIntake,
+    intake::InProcessIntake,
     long_running::LongRunning,
-    seats::{Fairness, Place, Work},
+    seats::{Fairness, RequestPermit, Work},
 };
 use crate::request::RequestInfo;
 
 /// The queues and counters that all requests share.
 pub(crate) struct FlowControl {
     pub(crate) fairness: Fairness,
-    own_intake: OwnIntake,
+    in_process_intake: InProcessIntake,
     watches: Arc<LongRunning>,
     streams: Arc<LongRunning>,
     /// The file descriptor limit of the process, if known.
@@ -34,7 +34,7 @@ impl FlowControl {
     pub(crate) fn new() -> Self {
         FlowControl {
             fairness: Fairness::default(),
-            own_intake: OwnIntake::new(),
+            in_process_intake: InProcessIntake::new(),
             watches: Arc::default(),
             streams: Arc::default(),
             open_files: OnceLock::new(),
@@ -48,7 +48,7 @@ impl FlowControl {
 
     /// Returns the throttle of a request. The caller owns `seat`, so that the seat stays taken
     /// while the response is compressed.
-    pub(crate) fn throttle<'a>(&'a self, request: &'a RequestInfo, seat: &'a OnceLock<Place>) -> Throttle<'a> {
+    pub(crate) fn throttle<'a>(&'a self, request: &'a RequestInfo, seat: &'a OnceLock<RequestPermit>) -> Throttle<'a> {
         Throttle { control: self, request, seat, heavy: None }
     }
 }
@@ -57,7 +57,7 @@ impl FlowControl {
 pub(crate) struct Throttle<'a> {
     control: &'a FlowControl,
     request: &'a RequestInfo,
-    seat: &'a OnceLock<Place>,
+    seat: &'a OnceLock<RequestPermit>,
     /// Overrides the cost that the verb implies when the stored data is large.
     heavy: Option<Work>,
 }
@@ -66,7 +66,7 @@ impl Throttle<'_> {
     /// Paces large create requests from in-process clients, which bypass the listener's intake.
     pub(crate) async fn pace_create(&self, namespace: Option<&str>, body_bytes: usize) {
         if self.request.peer.is_none() {
-            self.control.own_intake.creation(namespace, body_bytes).await;
+            self.control.in_process_intake.admit_create(namespace, body_bytes).await;
         }
     }
 }

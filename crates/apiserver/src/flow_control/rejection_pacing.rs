@@ -1,10 +1,9 @@
-//! How often one connection is told that the server has too much to do.
+//! Rate-limits overload rejections on each connection.
 //!
-//! In: the answers to its requests. Out: the same, refusals for overload later where they follow each other quickly. Never: a delay of any
-//! other answer; a refusal later than that of a request which waited for its seat in vain.
-//!
-//! A refusal costs nearly what a write does, and clients that ignore `Retry-After` ask again as soon as they have it: refused at once, they
-//! would leave no time for anything else (docs/performance.md). One that waits as it is told never notices this.
+//! A rejection costs almost as much as a write, and clients that ignore `Retry-After` retry
+//! immediately, which would starve all other work (docs/performance.md). Consecutive 429 responses
+//! are therefore spaced out, up to the seat timeout. Other responses, and clients that honor
+//! `Retry-After`, are not delayed.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -15,37 +14,40 @@ use http::Response;
 use piecework_api::status::Status;
 use tokio::time::Instant;
 
-use super::seats::SEAT_PATIENCE;
-use crate::error::FULL_RETRY_SECONDS;
+use super::seats::SEAT_TIMEOUT;
+use crate::error::OVERLOAD_RETRY_SECONDS;
 
-/// Least time between two refusals for overload on one connection, as far as `SEAT_PATIENCE` allows: what it was told to wait.
-const REFUSAL_INTERVAL: Duration = Duration::from_secs(FULL_RETRY_SECONDS as u64);
+/// Minimum time between overload rejections on a connection. Equals the `Retry-After` value; the
+/// total delay is capped by `SEAT_TIMEOUT`.
+const REJECTION_INTERVAL: Duration = Duration::from_secs(OVERLOAD_RETRY_SECONDS as u64);
 
-/// Marks an answer that is such a refusal. Its code does not tell: what a Pod answers is passed on as it is.
+/// Marks a response as an overload rejection. The status code is not enough, because proxied Pods
+/// can return 429 too.
 #[derive(Clone, Copy)]
 struct Overloaded;
 
-/// To be called for every answer that is made of a `Status`.
+/// Marks `response` if it is an overload rejection. Must be called for every response built from a
+/// `Status`.
 pub(crate) fn mark<B>(response: &mut Response<B>, status: &Status) {
-    // An eviction that a budget forbids has this code too, and names the budget as its cause.
+    // An eviction blocked by a disruption budget is also 429, but has a cause.
     if status.code == 429 && status.details.as_ref().is_none_or(|details| details.causes.is_empty()) {
         response.extensions_mut().insert(Overloaded);
     }
 }
 
-/// Of one connection: when it may be refused next.
+/// The earliest time at which a connection may get its next rejection.
 #[derive(Default)]
-pub(crate) struct Refusals(Mutex<Option<Instant>>);
+pub(crate) struct RejectionPacer(Mutex<Option<Instant>>);
 
-impl Refusals {
-    /// When the answer may be sent; None: it is no such refusal. `came`: when its request did.
-    pub(crate) fn turn<B>(&self, response: &Response<B>, came: Instant) -> Option<Instant> {
+impl RejectionPacer {
+    /// Returns when to send `response`, or `None` if it is not an overload rejection.
+    pub(crate) fn schedule<B>(&self, response: &Response<B>, received_at: Instant) -> Option<Instant> {
         response.extensions().get::<Overloaded>()?;
         let now = Instant::now();
         let mut next = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let turn = next.map_or(now, |next| next.min(came + SEAT_PATIENCE).max(now));
-        *next = (*next).max(Some(turn + REFUSAL_INTERVAL));
-        Some(turn)
+        let send_at = next.map_or(now, |next| next.min(received_at + SEAT_TIMEOUT).max(now));
+        *next = (*next).max(Some(send_at + REJECTION_INTERVAL));
+        Some(send_at)
     }
 }
 
@@ -57,41 +59,41 @@ mod tests {
     use super::*;
 
     fn overloaded() -> Status {
-        Status::too_many_requests("full", FULL_RETRY_SECONDS)
+        Status::too_many_requests("full", OVERLOAD_RETRY_SECONDS)
     }
 
-    /// After how many seconds each of these is sent, if all are ready now.
-    async fn sent(refusals: &Refusals, answers: Vec<Status>) -> Vec<u64> {
-        let came = Instant::now();
+    /// Returns the delay in seconds of each response, if all are ready now.
+    async fn measure_delays(pacer: &RejectionPacer, statuses: Vec<Status>) -> Vec<u64> {
+        let received_at = Instant::now();
         let send = async |status| {
             let mut response = Response::new(());
             mark(&mut response, &status);
-            tokio::time::sleep_until(refusals.turn(&response, came).unwrap_or(came)).await;
-            came.elapsed().as_secs()
+            tokio::time::sleep_until(pacer.schedule(&response, received_at).unwrap_or(received_at)).await;
+            received_at.elapsed().as_secs()
         };
-        join_all(answers.into_iter().map(send)).await
+        join_all(statuses.into_iter().map(send)).await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_as_told_is_refused_at_once_and_who_does_not_has_to() {
-        let refusals = Refusals::default();
-        assert_eq!(sent(&refusals, vec![overloaded()]).await, [0]);
-        tokio::time::advance(REFUSAL_INTERVAL).await;
-        assert_eq!(sent(&refusals, vec![overloaded()]).await, [0]);
-        assert_eq!(sent(&refusals, vec![overloaded(); 3]).await, [1, 2, 3]);
+    async fn delays_only_clients_that_ignore_retry_after() {
+        let pacer = RejectionPacer::default();
+        assert_eq!(measure_delays(&pacer, vec![overloaded()]).await, [0]);
+        tokio::time::advance(REJECTION_INTERVAL).await;
+        assert_eq!(measure_delays(&pacer, vec![overloaded()]).await, [0]);
+        assert_eq!(measure_delays(&pacer, vec![overloaded(); 3]).await, [1, 2, 3]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_refusal_takes_longer_than_the_wait_for_a_seat_and_nothing_is_owed_afterwards() {
-        let refusals = Refusals::default();
-        assert_eq!(sent(&refusals, vec![overloaded(); 250]).await.last(), Some(&SEAT_PATIENCE.as_secs()));
-        assert_eq!(sent(&refusals, vec![overloaded()]).await, [1]);
+    async fn caps_delay_at_seat_timeout_without_backlog() {
+        let pacer = RejectionPacer::default();
+        assert_eq!(measure_delays(&pacer, vec![overloaded(); 250]).await.last(), Some(&SEAT_TIMEOUT.as_secs()));
+        assert_eq!(measure_delays(&pacer, vec![overloaded()]).await, [1]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn other_answers_do_not_wait() {
+    async fn does_not_delay_other_responses() {
         let blocked = overloaded().with_cause(Cause::new("DisruptionBudget", "needs 2 healthy Pods"));
-        let answers = vec![overloaded(), blocked, Status::internal("broken"), overloaded()];
-        assert_eq!(sent(&Refusals::default(), answers).await, [0, 0, 0, 1]);
+        let statuses = vec![overloaded(), blocked, Status::internal("broken"), overloaded()];
+        assert_eq!(measure_delays(&RejectionPacer::default(), statuses).await, [0, 0, 0, 1]);
     }
 }

@@ -1,8 +1,8 @@
-//! Room for large answers that are made and not yet sent (ADR 0030).
+//! Limits the memory used by large responses that have not been sent yet (ADR 0030).
 //!
-//! In: whose answer it is, and its chunks. Out: the same chunks, which count until the connection has let go of the last one; whether
-//! somebody may have another answer made. Never: a wait of one who holds none; the end of a connection while nobody waits, however slow
-//! its client is.
+//! A response counts against its user until the connection releases its last chunk. Users with no
+//! unsent responses never wait, and a stalled connection is closed only while another request is
+//! waiting.
 
 use std::{
     collections::BTreeMap,
@@ -18,106 +18,106 @@ use crate::{
     request::connection::Connection,
 };
 
-/// Bytes of large lists that their clients have not taken yet, and as many of other answers beyond one chunk. Who holds more than is still
-/// free waits; the answers that are being made for it then come on top.
-pub const UNSENT_BYTES: usize = 256 << 20;
-/// A connection is ended that has not taken a chunk of an answer in so long, if its user holds too much and somebody waits. Shorter than
-/// the wait for a seat.
-pub const STALL_PATIENCE: Duration = Duration::from_secs(5);
+/// Budget in bytes for unsent large lists, and separately for other multi-chunk responses. A user
+/// who holds more than remains free must wait; responses already being built may exceed the budget.
+pub const RESPONSE_BUDGET_BYTES: usize = 256 << 20;
+/// How long a response may make no progress before its connection is closed, if its user is over
+/// budget and a request is waiting. Shorter than the seat timeout.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A handle; clones share the room. Its receivers are those who wait.
+/// A shared handle to the budget. Each receiver of the channel is a waiting request.
 #[derive(Clone, Default)]
-pub(crate) struct Unsent(watch::Sender<Held>);
+pub(crate) struct ResponseBudget(watch::Sender<Usage>);
 
 #[derive(Default)]
-struct Held {
-    all: usize,
-    /// Only those who hold some.
+struct Usage {
+    total: usize,
+    /// Users with no usage have no entry.
     by_user: BTreeMap<u64, usize>,
 }
 
-impl Held {
+impl Usage {
     fn admits(&self, user: u64) -> bool {
-        self.by_user.get(&user).is_none_or(|own| own + self.all <= UNSENT_BYTES)
+        self.by_user.get(&user).is_none_or(|user_bytes| user_bytes + self.total <= RESPONSE_BUDGET_BYTES)
     }
 }
 
-impl Unsent {
-    /// Whether another answer may be made for this user now.
+impl ResponseBudget {
+    /// Returns whether another response may be built for `user`.
     pub(crate) fn admits(&self, user: u64) -> bool {
         self.0.borrow().admits(user)
     }
 
-    /// Returns when that was so.
-    pub(crate) async fn admitted(&self, user: u64) {
-        // The sender is `self`.
-        let _ = self.0.subscribe().wait_for(|held| held.admits(user)).await;
+    /// Waits until `admits` is true for `user`.
+    pub(crate) async fn wait_for_capacity(&self, user: u64) {
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.0.subscribe().wait_for(|usage| usage.admits(user)).await;
     }
 
-    /// Counts an answer that has been made, whether there is room or not.
+    /// Charges a finished response, even if it exceeds the budget.
     pub(crate) fn hold(&self, user: u64, chunks: Chunks, connection: Connection) -> Chunks {
         let bytes = chunks.bytes();
-        // Nobody waits for this.
-        self.0.send_if_modified(|held| {
-            held.all += bytes;
-            *held.by_user.entry(user).or_default() += bytes;
+        // An increase cannot unblock any waiter, so do not notify.
+        self.0.send_if_modified(|usage| {
+            usage.total += bytes;
+            *usage.by_user.entry(user).or_default() += bytes;
             false
         });
-        let answer = Arc::new(Answer { room: self.clone(), user, bytes });
-        let chunks: Chunks = chunks.map(|bytes| Bytes::from_owner(Counted { bytes, _answer: answer.clone() })).collect();
-        tokio::spawn(end_when_stalled(Arc::downgrade(&answer), connection));
+        let reservation = Arc::new(Reservation { budget: self.clone(), user, bytes });
+        let chunks: Chunks = chunks.map(|bytes| Bytes::from_owner(TrackedChunk { bytes, _reservation: reservation.clone() })).collect();
+        tokio::spawn(close_when_stalled(Arc::downgrade(&reservation), connection));
         chunks
     }
 }
 
-/// Shared by the chunks of an answer, so that their number tells how far it has come.
-struct Answer {
-    room: Unsent,
+/// Shared by the chunks of a response, so its reference count tracks progress.
+struct Reservation {
+    budget: ResponseBudget,
     user: u64,
     bytes: usize,
 }
 
-impl Answer {
-    fn keeps_others_waiting(&self) -> bool {
-        self.room.0.receiver_count() > 0 && !self.room.admits(self.user)
+impl Reservation {
+    fn is_blocking_others(&self) -> bool {
+        self.budget.0.receiver_count() > 0 && !self.budget.admits(self.user)
     }
 }
 
-impl Drop for Answer {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.0.send_modify(|held| {
-            held.all -= self.bytes;
-            match held.by_user.get_mut(&self.user) {
-                Some(own) if *own > self.bytes => *own -= self.bytes,
-                _ => drop(held.by_user.remove(&self.user)),
+        self.budget.0.send_modify(|usage| {
+            usage.total -= self.bytes;
+            match usage.by_user.get_mut(&self.user) {
+                Some(user_bytes) if *user_bytes > self.bytes => *user_bytes -= self.bytes,
+                _ => drop(usage.by_user.remove(&self.user)),
             }
         });
     }
 }
 
-struct Counted {
+struct TrackedChunk {
     bytes: Bytes,
-    _answer: Arc<Answer>,
+    _reservation: Arc<Reservation>,
 }
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for TrackedChunk {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// The whole connection: nothing else takes back what it holds for a stream that does not move.
-async fn end_when_stalled(answer: Weak<Answer>, connection: Connection) {
-    while let chunks @ 1.. = answer.strong_count() {
-        tokio::time::sleep(STALL_PATIENCE).await;
-        if answer.strong_count() == chunks && answer.upgrade().is_some_and(|answer| answer.keeps_others_waiting()) {
-            tracing::warn!("a client does not read a large answer while others wait for room: its connection is ended");
-            return connection.hang_up();
+/// Closes the whole connection, which is the only way to free the buffers of a stalled stream.
+async fn close_when_stalled(reservation: Weak<Reservation>, connection: Connection) {
+    while let chunks @ 1.. = reservation.strong_count() {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        if reservation.strong_count() == chunks && reservation.upgrade().is_some_and(|reservation| reservation.is_blocking_others()) {
+            tracing::warn!("closing a connection that stopped reading a large response while other requests wait for memory");
+            return connection.abort();
         }
     }
 }
 
-/// Of chunks that may be far longer than they should: parts whose sending can be followed.
+/// Splits an oversized chunk so that progress can be tracked.
 pub(crate) fn split(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || match bytes.len() {
         0 => None,
@@ -132,48 +132,48 @@ mod tests {
 
     use super::*;
 
-    /// Without the memory: all chunks are the same one.
-    fn answer(bytes: usize) -> Chunks {
+    /// Builds a large response cheaply by repeating one chunk.
+    fn response(bytes: usize) -> Chunks {
         std::iter::repeat_n(Bytes::from(vec![0; CHUNK_BYTES]), bytes / CHUNK_BYTES).collect()
     }
 
     #[tokio::test]
-    async fn who_holds_more_than_is_free_waits_until_the_last_chunk_is_let_go() {
-        let room = Unsent::default();
-        let hold = |user, bytes| room.hold(user, answer(bytes), Connection::default());
-        let _half = hold(1, UNSENT_BYTES / 2);
-        assert!(room.admits(1));
-        let mut huge = hold(2, UNSENT_BYTES * 2);
-        assert_eq!([1, 2, 3].map(|user| room.admits(user)), [false, false, true]);
-        let mut waiting = Box::pin(room.admitted(1));
-        let in_the_connection = huge.next().map(|chunk| chunk.slice(1..));
+    async fn over_budget_user_waits_until_last_chunk_is_released() {
+        let budget = ResponseBudget::default();
+        let hold = |user, bytes| budget.hold(user, response(bytes), Connection::default());
+        let _half = hold(1, RESPONSE_BUDGET_BYTES / 2);
+        assert!(budget.admits(1));
+        let mut huge = hold(2, RESPONSE_BUDGET_BYTES * 2);
+        assert_eq!([1, 2, 3].map(|user| budget.admits(user)), [false, false, true]);
+        let mut waiting = Box::pin(budget.wait_for_capacity(1));
+        let buffered = huge.next().map(|chunk| chunk.slice(1..));
         drop(huge);
         assert!((&mut waiting).now_or_never().is_none());
-        drop(in_the_connection);
+        drop(buffered);
         assert!(waiting.now_or_never().is_some());
-        assert_eq!(room.0.borrow().by_user.len(), 1);
+        assert_eq!(budget.0.borrow().by_user.len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_what_stands_still_and_is_in_the_way_is_ended() {
-        // (its bytes, is it read?, does somebody wait?, is it ended?)
+    async fn closes_only_stalled_connections_that_block_others() {
+        // (response size, is read, has a waiter, is closed)
         let rows = [
-            (UNSENT_BYTES, false, true, true),
-            (UNSENT_BYTES, true, true, false),
-            (UNSENT_BYTES, false, false, false),
+            (RESPONSE_BUDGET_BYTES, false, true, true),
+            (RESPONSE_BUDGET_BYTES, true, true, false),
+            (RESPONSE_BUDGET_BYTES, false, false, false),
             (CHUNK_BYTES * 100, false, true, false),
         ];
-        for (bytes, is_read, waits, is_ended) in rows {
-            let (room, connection) = (Unsent::default(), Connection::default());
-            let _other = room.hold(2, answer(UNSENT_BYTES / 4 * 3), Connection::default());
-            let mut chunks = room.hold(1, answer(bytes), connection.clone());
-            let mut waiting = Box::pin(room.admitted(2));
-            assert!(!waits || (&mut waiting).now_or_never().is_none());
+        for (bytes, is_read, has_waiter, is_closed) in rows {
+            let (budget, connection) = (ResponseBudget::default(), Connection::default());
+            let _other = budget.hold(2, response(RESPONSE_BUDGET_BYTES / 4 * 3), Connection::default());
+            let mut chunks = budget.hold(1, response(bytes), connection.clone());
+            let mut waiting = Box::pin(budget.wait_for_capacity(2));
+            assert!(!has_waiter || (&mut waiting).now_or_never().is_none());
             for _ in 0..10 {
-                tokio::time::sleep(STALL_PATIENCE / 2).await;
+                tokio::time::sleep(STALL_TIMEOUT / 2).await;
                 drop(is_read.then(|| chunks.next()));
             }
-            assert_eq!(connection.hung_up().now_or_never().is_some(), is_ended, "{bytes} {is_read} {waits}");
+            assert_eq!(connection.aborted().now_or_never().is_some(), is_closed, "{bytes} {is_read} {has_waiter}");
         }
     }
 }

@@ -1,12 +1,16 @@
-//! Seats for requests from other machines and processes, so that many clients, or one with many requests, neither exhaust the server nor
-//! keep others waiting.
+//! Limits concurrent network requests with fair queuing.
 //!
-//! In: whose request it is, its body. Out: a seat, at once or in turn: users take turns, within a user's turns the programs, within a
-//! program's its connections. 429 with `Retry-After` where more wait than the limits name. Never: a seat for what lasts (logs, streams, a
-//! watch that has caught up); a wait of a health check, or of the components in this process unless their object is large. Nodes have
-//! seats of their own: a flood of work must not make them look lost. So have reads, which never wait for the disk or for a quota's turn,
-//! and whatever is large: lists, objects, collections to delete. Each of those keeps a processor busy. Who leaves too many answers unread
-//! gets no seat (`response_budget`).
+//! As in Kubernetes API Priority and Fairness, a request holds a seat while it executes. Seats are
+//! granted round-robin by user, then client, then connection. A full queue or a timeout results in
+//! 429 with `Retry-After`. A user with too many unread responses gets no seat (see
+//! `response_budget`).
+//!
+//! There are separate pools for nodes, which must not appear lost under load; for reads, which
+//! never wait for the disk or a quota lock; and for large lists, objects and collection deletes,
+//! which are CPU-bound.
+//!
+//! Health checks, streams and watches that have caught up need no seat. In-process components need
+//! one only for large objects.
 
 use std::{convert::Infallible, net::SocketAddr, time::Duration};
 
@@ -19,78 +23,79 @@ use http::{
 };
 use http_body::Body as _;
 use piecework_api::status::Status;
-use piecework_fairness::{Seat, Seats, name};
+use piecework_fairness::{Seat, Seats, flow_id};
 use piecework_store::Store;
 
 use super::{
     Throttle,
-    body_budget::{WaitingBodies, sender},
-    response_budget::{self, Unsent},
+    body_budget::{BodyBudget, sender_key},
+    response_budget::{self, ResponseBudget},
 };
 use crate::{
     codec::{
         body,
-        chunks::{CHUNK_BYTES, Chunks, in_turn},
+        chunks::{CHUNK_BYTES, Chunks, yield_if_full},
     },
-    error::{FULL_RETRY_SECONDS, Failure, Outcome},
+    error::{OVERLOAD_RETRY_SECONDS, ApiError, ApiResult},
     identity::{Identity, node_name},
-    offload::{self, LARGE_BYTES, MAX_PARTS_ASIDE},
-    request::{connection::Holder, path::Target, verb::Verb},
+    offload::{self, LARGE_BYTES, MAX_OFFLOADED_TASKS},
+    request::{connection::ClientId, path::Target, verb::Verb},
     storage::keys,
 };
 
-/// Writes that are worked on at the same time, reads, and requests of nodes: so many of each. Enough for writers to share their syncs.
+/// Size of each of the write, read and node pools. Large enough for effective group commit.
 pub const SEATS: usize = 64;
-/// Stored bytes of a collection from which on a list of it is a large one: some ten milliseconds of work.
+/// Stored size in bytes from which a list counts as large: roughly ten milliseconds of work.
 pub const LARGE_LIST_BYTES: usize = 256 << 10;
-/// Large lists that are made at the same time; on a machine of more than four processors, one for every two of them.
+/// Concurrent large lists. Hosts with more than four CPUs get one per two CPUs.
 pub const LARGE_LIST_SEATS: usize = 2;
-/// Requests about large objects for each seat of large lists, and as many deletions of large collections: they also wait for the disk.
+/// Seats for large objects, and separately for large collection deletes, per large-list seat. They
+/// get more because they also wait for the disk.
 pub const LARGE_WRITES_PER_LIST: usize = 2;
-/// Requests that wait for a seat. Beyond it only connections may wait that have no waiting request yet.
-pub const WAITING_REQUESTS: usize = 4096;
-/// How long a request waits for its seat: a quarter of the longest request, as upstream.
-pub const SEAT_PATIENCE: Duration = Duration::from_secs(15);
+/// Queue length beyond which only connections with no queued request may enqueue.
+pub const MAX_QUEUED_REQUESTS: usize = 4096;
+/// How long a request waits for a seat: a quarter of the request timeout, as upstream.
+pub const SEAT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The seats of one server.
+/// The seat pools and memory budgets of a server.
 pub(crate) struct Fairness {
     reads: Seats,
     large_lists: Seats,
     large_objects: Seats,
     large_deletions: Seats,
-    catching_up: Seats,
+    watch_catch_up: Seats,
     writes: Seats,
     nodes: Seats,
-    arrived: WaitingBodies,
-    arrived_from_nodes: WaitingBodies,
-    /// Apart from the others: one of these can fill its room alone.
-    pub(crate) unsent_lists: Unsent,
-    pub(crate) unsent_objects: Unsent,
+    body_budget: BodyBudget,
+    node_body_budget: BodyBudget,
+    /// Separate from other responses, because a single list can exhaust a budget.
+    pub(crate) list_budget: ResponseBudget,
+    pub(crate) object_budget: ResponseBudget,
 }
 
-/// A request's seat, and the room that its answer will be in.
-pub(crate) struct Place {
+/// A request's seat and the budget that its response is charged to.
+pub(crate) struct RequestPermit {
     _seat: Seat,
-    unsent: Unsent,
+    budget: ResponseBudget,
 }
 
 impl Default for Fairness {
     fn default() -> Self {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        // More would be made on the threads that everybody needs.
-        let lists = (processors / 2).clamp(LARGE_LIST_SEATS, MAX_PARTS_ASIDE);
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        // Any more would run on the shared worker threads.
+        let lists = (cpus / 2).clamp(LARGE_LIST_SEATS, MAX_OFFLOADED_TASKS);
         Fairness {
             reads: Seats::new(SEATS),
             large_lists: Seats::new(lists),
             large_objects: Seats::new(lists * LARGE_WRITES_PER_LIST),
             large_deletions: Seats::new(lists * LARGE_WRITES_PER_LIST),
-            catching_up: Seats::new(lists),
+            watch_catch_up: Seats::new(lists),
             writes: Seats::new(SEATS),
             nodes: Seats::new(SEATS),
-            arrived: WaitingBodies::default(),
-            arrived_from_nodes: WaitingBodies::default(),
-            unsent_lists: Unsent::default(),
-            unsent_objects: Unsent::default(),
+            body_budget: BodyBudget::default(),
+            node_body_budget: BodyBudget::default(),
+            list_budget: ResponseBudget::default(),
+            object_budget: ResponseBudget::default(),
         }
     }
 }
@@ -100,35 +105,38 @@ pub(crate) enum Work {
     Read,
     Write,
     LargeList,
-    /// Its body is large or may become so, or the object that it names.
+    /// The body or the stored object is large, or the body may expand.
     LargeObject,
-    /// Of a collection. It may take a minute, which no list and no object should wait for.
+    /// A collection delete. It can take a minute and must not block lists or objects.
     LargeDeletion,
 }
 
-/// Whose request it is: user, program, connection. Turns by connection alone would favour who opens many, as HTTP/1.1 clients do; by user
-/// alone, a `kubectl get` would wait behind a script with the same kubeconfig.
+/// A fair-queuing key: user, client, connection.
+///
+/// Queuing by connection alone would favor HTTP/1.1 clients, which open many. Queuing by user alone
+/// would put a `kubectl get` behind a script with the same kubeconfig.
 pub(crate) type Flow = [u64; 3];
 
-fn flow(caller: &Identity, from: SocketAddr, headers: &HeaderMap) -> Flow {
-    [sender(caller), program(from, headers), from.port().into()]
+fn flow(caller: &Identity, peer: SocketAddr, headers: &HeaderMap) -> Flow {
+    [sender_key(caller), client_key(peer, headers), peer.port().into()]
 }
 
-fn program(from: SocketAddr, headers: &HeaderMap) -> u64 {
-    name((from.ip(), headers.get(USER_AGENT)))
+fn client_key(peer: SocketAddr, headers: &HeaderMap) -> u64 {
+    flow_id((peer.ip(), headers.get(USER_AGENT)))
 }
 
-fn full() -> Failure {
-    Status::too_many_requests("Too many requests, please try again later.", FULL_RETRY_SECONDS).into()
+fn overloaded() -> ApiError {
+    Status::too_many_requests("Too many requests, please try again later.", OVERLOAD_RETRY_SECONDS).into()
 }
 
 impl Fairness {
-    /// `from`: None for components of this process. They need one only for a large object, or whoever makes many such could keep all
-    /// processors busy through them; and they are never refused.
-    async fn seat(&self, from: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> Outcome<Option<Place>> {
-        let Some(from) = from else {
+    /// Waits for a seat. `peer` is `None` for in-process components, which are never rejected. They
+    /// need a seat for large objects only, so that a user cannot saturate the CPUs through the
+    /// controllers.
+    async fn acquire(&self, peer: Option<SocketAddr>, caller: &Identity, headers: &HeaderMap, work: Work) -> ApiResult<Option<RequestPermit>> {
+        let Some(peer) = peer else {
             let Work::LargeObject = work else { return Ok(None) };
-            return Ok(Some(Place { _seat: self.large_objects.take(&[0, sender(caller), 0]).await, unsent: self.unsent_objects.clone() }));
+            return Ok(Some(RequestPermit { _seat: self.large_objects.acquire(&[0, sender_key(caller), 0]).await, budget: self.object_budget.clone() }));
         };
         let seats = match work {
             _ if node_name(caller).is_some() => &self.nodes,
@@ -138,108 +146,111 @@ impl Fairness {
             Work::LargeDeletion => &self.large_deletions,
             Work::Write => &self.writes,
         };
-        let unsent = if matches!(work, Work::LargeList | Work::LargeDeletion) { &self.unsent_lists } else { &self.unsent_objects };
-        let flow @ [user, ..] = flow(caller, from, headers);
-        // Whoever asks for little is not sent away because others ask for much. And a connection that waits costs no time, while one that
-        // is refused may ask again at once (docs/performance.md).
-        if seats.are_crowded_by(&flow, WAITING_REQUESTS) {
-            return Err(full());
+        let budget = if matches!(work, Work::LargeList | Work::LargeDeletion) { &self.list_budget } else { &self.object_budget };
+        let flow @ [user, ..] = flow(caller, peer, headers);
+        // Light users are not rejected because of heavy ones. Also, a queued connection costs no
+        // CPU, whereas a rejected one may retry immediately (docs/performance.md).
+        if seats.is_congested_for(&flow, MAX_QUEUED_REQUESTS) {
+            return Err(overloaded());
         }
-        let place = async {
+        let permit = async {
             loop {
-                // The seat first: those who sat before may have filled the room.
-                let seat = seats.take(&flow).await;
-                if unsent.admits(user) {
-                    return Place { _seat: seat, unsent: unsent.clone() };
+                // Check the budget after acquiring the seat, because earlier requests may have used
+                // it up.
+                let seat = seats.acquire(&flow).await;
+                if budget.admits(user) {
+                    return RequestPermit { _seat: seat, budget: budget.clone() };
                 }
                 drop(seat);
-                unsent.admitted(user).await;
+                budget.wait_for_capacity(user).await;
             }
         };
-        tokio::time::timeout(SEAT_PATIENCE, place).await.map(Some).map_err(|_| full())
+        tokio::time::timeout(SEAT_TIMEOUT, permit).await.map(Some).map_err(|_| overloaded())
     }
 }
 
 impl Throttle<'_> {
-    /// Whose it is.
-    pub(crate) fn holder(&self) -> Holder {
-        [sender(&self.request.caller), self.request.peer.map_or(0, |from| program(from, &self.request.headers))]
+    /// Returns the user and client that sent the request.
+    pub(crate) fn client_id(&self) -> ClientId {
+        [sender_key(&self.request.caller), self.request.peer.map_or(0, |peer| client_key(peer, &self.request.headers))]
     }
 
-    /// To be called once a request is allowed: notes whose connection it is, and whether it is about something large.
-    pub(crate) fn weigh(&mut self, store: &dyn Store, target: &Target, verb: Verb) {
+    /// Records the connection's owner and whether the request targets large data. Call it after
+    /// authorization.
+    pub(crate) fn classify(&mut self, store: &dyn Store, target: &Target, verb: Verb) {
         if let Some(connection) = &self.request.connection {
-            connection.is_used_by(|| self.holder());
+            connection.set_owner(|| self.client_id());
         }
         let Target::Resource(path) = target else { return };
         let key = |name| keys::object(path.kind, path.namespace.as_deref(), name);
         self.heavy = match path.name.as_deref() {
             Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(Work::LargeObject),
-            None if verb == Verb::DeleteCollection && store.held(&key("")).in_directory >= LARGE_LIST_BYTES => Some(Work::LargeDeletion),
+            None if verb == Verb::DeleteCollection && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES => Some(Work::LargeDeletion),
             _ => None,
         };
     }
 
-    /// To be called before an object or a document is read.
-    pub(crate) async fn sit_to_read(&self) -> Outcome<()> {
+    /// Waits for a seat to read an object or a document.
+    pub(crate) async fn acquire_read_seat(&self) -> ApiResult<()> {
         self.wait_for_seat(Work::Read).await
     }
 
-    /// To be called before a collection is read. `bytes`: stored ones that may have to be looked at.
-    pub(crate) async fn sit_to_list(&self, bytes: usize) -> Outcome<()> {
+    /// Waits for a seat to list a collection. `bytes` is the stored size that may be scanned.
+    pub(crate) async fn acquire_list_seat(&self, bytes: usize) -> ApiResult<()> {
         self.wait_for_seat(if bytes < LARGE_LIST_BYTES { Work::Read } else { Work::LargeList }).await
     }
 
-    /// Reads the whole body, then waits for a seat: who sends slowly keeps none from others.
-    pub(crate) async fn read(&self, body: Body) -> Outcome<Bytes> {
+    /// Reads the whole body and then waits for a seat, so that a slow sender does not hold one.
+    pub(crate) async fn read_body(&self, body: Body) -> ApiResult<Bytes> {
         let fairness = &self.control.fairness;
-        // Nodes must not look lost because others send much.
-        let all = if node_name(&self.request.caller).is_some() { &fairness.arrived_from_nodes } else { &fairness.arrived };
-        let mut arrived = self.request.peer.map(|_| all.begin(&self.request.caller));
-        let charge = |bytes| if arrived.as_mut().is_none_or(|arrived| arrived.add(bytes)) { Ok(()) } else { Err(full()) };
+        // Nodes have their own budget, so that other clients cannot block heartbeats.
+        let budget = if node_name(&self.request.caller).is_some() { &fairness.node_body_budget } else { &fairness.body_budget };
+        let mut reservation = self.request.peer.map(|_| budget.reserve(&self.request.caller));
+        let charge = |bytes| if reservation.as_mut().is_none_or(|reservation| reservation.add(bytes)) { Ok(()) } else { Err(overloaded()) };
         let bytes = body::read(body, charge).await?;
         let is_large = bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
         self.wait_for_seat(if is_large { Work::LargeObject } else { Work::Write }).await?;
         Ok(bytes)
     }
 
-    /// For a watch, whose past is as much work as a list: None in this process.
-    pub(crate) fn turns_to_catch_up(&self) -> Option<(Seats, Flow)> {
-        self.request.peer.map(|from| (self.control.fairness.catching_up.clone(), flow(&self.request.caller, from, &self.request.headers)))
+    /// Returns the pool and flow for replaying watch history, which costs as much as a list.
+    /// Returns `None` for in-process requests.
+    pub(crate) fn catch_up_queue(&self) -> Option<(Seats, Flow)> {
+        self.request.peer.map(|peer| (self.control.fairness.watch_catch_up.clone(), flow(&self.request.caller, peer, &self.request.headers)))
     }
 
-    /// To be called with what the client is going to be sent, while the request has its seat.
-    pub(crate) fn unsent(&self, chunks: Chunks) -> Chunks {
+    /// Charges `chunks` to the response budget. Call it while the request holds its seat.
+    pub(crate) fn track_chunks(&self, chunks: Chunks) -> Chunks {
         match (self.seat.get().filter(|_| chunks.bytes() > CHUNK_BYTES), &self.request.connection) {
-            (Some(place), Some(connection)) => {
-                place.unsent.hold(sender(&self.request.caller), chunks.flat_map(response_budget::split).collect(), connection.clone())
+            (Some(permit), Some(connection)) => {
+                permit.budget.hold(sender_key(&self.request.caller), chunks.flat_map(response_budget::split).collect(), connection.clone())
             }
             _ => chunks,
         }
     }
 
-    /// The same for a finished answer; a stream stays as it is.
-    pub(crate) async fn unsent_response(&self, response: Response<Body>) -> Response<Body> {
+    /// Like `track_chunks`, for a complete response. Streams are passed through.
+    pub(crate) async fn track_response(&self, response: Response<Body>) -> Response<Body> {
         if self.seat.get().is_none() || response.body().size_hint().exact().is_none_or(|bytes| bytes <= CHUNK_BYTES as u64) {
             return response;
         }
         let (mut parts, body) = response.into_parts();
         // A body of known length is in memory already.
         let chunks: Vec<Bytes> = body.into_data_stream().filter_map(|chunk| ready(chunk.ok())).collect().await;
-        let chunks = self.unsent(chunks.into_iter().collect());
+        let chunks = self.track_chunks(chunks.into_iter().collect());
         parts.headers.insert(CONTENT_LENGTH, chunks.bytes().into());
-        Response::from_parts(parts, Body::from_stream(stream::iter(chunks).then(|chunk| in_turn(chunk).map(Ok::<_, Infallible>))))
+        Response::from_parts(parts, Body::from_stream(stream::iter(chunks).then(|chunk| yield_if_full(chunk).map(Ok::<_, Infallible>))))
     }
 
-    /// It is kept until the request is answered.
-    async fn wait_for_seat(&self, work: Work) -> Outcome<()> {
+    /// Acquires a seat, which is held until the response is ready.
+    async fn wait_for_seat(&self, work: Work) -> ApiResult<()> {
         let work = self.heavy.unwrap_or(work);
-        if let Some(seat) = self.control.fairness.seat(self.request.peer, &self.request.caller, &self.request.headers, work).await? {
-            // A request asks once, so there is none yet.
+        if let Some(seat) = self.control.fairness.acquire(self.request.peer, &self.request.caller, &self.request.headers, work).await? {
+            // A request acquires at most one seat, so this cannot fail.
             let _ = self.seat.set(seat);
         }
         if matches!(work, Work::LargeObject | Work::LargeDeletion) {
-            offload::from_now_on().await;
+            offload::enable().await;
         }
         Ok(())
     }
@@ -265,129 +276,130 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    async fn ask_as_client(pipeline: &Arc<Pipeline>, method: &str, path: &str, body: &str) -> Response<Body> {
+    async fn send_as_client(pipeline: &Arc<Pipeline>, method: &str, path: &str, body: &str) -> Response<Body> {
         let caller = Some(Arc::new(Identity::new("admin", &["system:masters"])));
         let origin = Origin { caller, peer: Some(client(1)), ..Origin::default() };
         handle(Arc::clone(pipeline), origin, request(method, path, &[], body.to_owned())).await
     }
 
-    fn all_of(seats: &Seats) -> Vec<Seat> {
-        std::iter::from_fn(|| seats.take(&[0; 3]).now_or_never()).collect()
+    fn take_all(seats: &Seats) -> Vec<Seat> {
+        std::iter::from_fn(|| seats.acquire(&[0; 3]).now_or_never()).collect()
     }
 
     #[tokio::test]
-    async fn users_take_turns_and_so_do_their_programs() {
+    async fn queues_fairly_by_user_and_client() {
         let fairness = Fairness::default();
-        let mut taken = all_of(&fairness.writes);
+        let mut taken = take_all(&fairness.writes);
         let order = Mutex::new(Vec::new());
-        let ask = |(user, program, port): (&'static str, &'static str, u16)| {
+        let acquire = |(user, user_agent, port): (&'static str, &'static str, u16)| {
             let (fairness, order) = (&fairness, &order);
             async move {
-                let headers = HeaderMap::from_iter([(USER_AGENT, program.parse().unwrap())]);
-                let _seat = fairness.seat(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write).await.unwrap();
+                let headers = HeaderMap::from_iter([(USER_AGENT, user_agent.parse().unwrap())]);
+                let _seat = fairness.acquire(Some(client(port)), &Identity::new(user, &[]), &headers, Work::Write).await.unwrap();
                 order.lock().unwrap().push(port);
             }
         };
         let script = [1, 1, 2, 3].map(|port| ("ann", "script", port));
         let others = [("ann", "kubectl", 4), ("bob", "script", 5), ("bob", "script", 6)];
-        let mut asked = join_all(script.into_iter().chain(others).map(ask));
-        assert!((&mut asked).now_or_never().is_none());
+        let mut pending = join_all(script.into_iter().chain(others).map(acquire));
+        assert!((&mut pending).now_or_never().is_none());
         taken.pop();
-        asked.await;
+        pending.await;
         assert_eq!(*order.lock().unwrap(), [1, 5, 4, 6, 2, 3, 1]);
         drop(taken);
-        assert_eq!(all_of(&fairness.writes).len(), SEATS);
+        assert_eq!(take_all(&fairness.writes).len(), SEATS);
     }
 
     #[tokio::test]
-    async fn more_are_refused() {
+    async fn rejects_when_queue_is_full() {
         let fairness = Fairness::default();
-        let _taken = all_of(&fairness.reads);
+        let _taken = take_all(&fairness.reads);
         let (admin, node) = (Identity::new("admin", &["system:masters"]), Identity::new("system:node:n", &["system:nodes"]));
         let headers = HeaderMap::new();
-        let ask = |from, caller, work| fairness.seat(from, caller, &headers, work).boxed();
-        let mut waiting: Vec<_> = (0..WAITING_REQUESTS).map(|_| ask(Some(client(1)), &admin, Work::Read)).collect();
-        assert!(waiting.iter_mut().all(|one| one.now_or_never().is_none()));
-        let Err(Failure::Status(refusal)) = ask(Some(client(1)), &admin, Work::Read).await else { panic!("not refused") };
-        assert_eq!((refusal.code, refusal.details.unwrap().retry_after_seconds), (429, Some(FULL_RETRY_SECONDS)));
-        // Somebody else may wait. What this process itself asks needs no seat, and writes and nodes have their own.
-        assert!(ask(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
-        assert!(matches!(ask(None, &admin, Work::Read).await, Ok(None)));
-        assert!(matches!(ask(None, &admin, Work::LargeObject).await, Ok(Some(_))));
-        assert!(matches!(ask(Some(client(2)), &admin, Work::Write).await, Ok(Some(_))));
-        assert!(matches!(ask(Some(client(2)), &node, Work::Read).await, Ok(Some(_))));
+        let acquire = |peer, caller, work| fairness.acquire(peer, caller, &headers, work).boxed();
+        let mut waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS).map(|_| acquire(Some(client(1)), &admin, Work::Read)).collect();
+        assert!(waiting.iter_mut().all(|future| future.now_or_never().is_none()));
+        let Err(ApiError::Status(status)) = acquire(Some(client(1)), &admin, Work::Read).await else { panic!("expected a rejection") };
+        assert_eq!((status.code, status.details.unwrap().retry_after_seconds), (429, Some(OVERLOAD_RETRY_SECONDS)));
+        // Another connection may still queue. In-process reads need no seat, and writes and nodes
+        // have separate pools.
+        assert!(acquire(Some(client(2)), &admin, Work::Read).now_or_never().is_none());
+        assert!(matches!(acquire(None, &admin, Work::Read).await, Ok(None)));
+        assert!(matches!(acquire(None, &admin, Work::LargeObject).await, Ok(Some(_))));
+        assert!(matches!(acquire(Some(client(2)), &admin, Work::Write).await, Ok(Some(_))));
+        assert!(matches!(acquire(Some(client(2)), &node, Work::Read).await, Ok(Some(_))));
     }
 
     #[tokio::test]
-    async fn only_what_is_large_waits_for_its_like() {
+    async fn large_requests_use_their_own_pools() {
         let server = server().await;
         let large = json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(LARGE_LIST_BYTES)}});
         let small = json!({"metadata": {"name": "small"}});
         server.post(CONFIGMAPS, &small).await.expect(201);
         let version = server.post(CONFIGMAPS, &large).await.expect(201)["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
-        let (large, small, elsewhere) = (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
+        let (large, small, other_namespace) = (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
         tokio::time::pause();
-        // (method, path, body, the seats that it needs)
+        // (method, path, body, required pool)
         let rows = [
             ("GET", CONFIGMAPS.to_owned(), "", "lists"),
             ("GET", "/api/v1/configmaps?limit=500".to_owned(), "", "lists"),
             ("GET", format!("{CONFIGMAPS}?watch=true"), "", "lists"),
             ("GET", format!("{CONFIGMAPS}?watch=true&resourceVersion={version}"), "", ""),
             ("GET", format!("{CONFIGMAPS}?fieldSelector=metadata.name%3Dsmall"), "", ""),
-            ("GET", elsewhere.to_owned(), "", ""),
-            ("GET", format!("{elsewhere}?resourceVersion={version}&resourceVersionMatch=Exact"), "", "lists"),
+            ("GET", other_namespace.to_owned(), "", ""),
+            ("GET", format!("{other_namespace}?resourceVersion={version}&resourceVersionMatch=Exact"), "", "lists"),
             ("GET", format!("{CONFIGMAPS}/large"), "", "objects"),
             ("GET", format!("{CONFIGMAPS}/small"), "", ""),
             ("DELETE", format!("{CONFIGMAPS}/large?dryRun=All"), "", "objects"),
-            ("POST", format!("{elsewhere}?dryRun=All"), &large, "objects"),
-            ("POST", format!("{elsewhere}?dryRun=All"), &small, ""),
+            ("POST", format!("{other_namespace}?dryRun=All"), &large, "objects"),
+            ("POST", format!("{other_namespace}?dryRun=All"), &small, ""),
             ("DELETE", format!("{CONFIGMAPS}?dryRun=All"), "", "deletions"),
-            ("DELETE", format!("{elsewhere}?dryRun=All"), "", ""),
+            ("DELETE", format!("{other_namespace}?dryRun=All"), "", ""),
         ];
         let Fairness { large_lists, large_objects, large_deletions, .. } = &server.api.pipeline.flow_control.fairness;
-        for (which, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
-            let _taken = all_of(seats);
+        for (pool, seats) in [("lists", large_lists), ("objects", large_objects), ("deletions", large_deletions)] {
+            let _taken = take_all(seats);
             for (method, path, body, needed) in &rows {
-                let code = ask_as_client(&server.api.pipeline, method, path, body).await.status();
-                assert!(if *needed == which { code == 429 } else { code.is_success() }, "{method} {path} without {which}: {code}");
+                let code = send_as_client(&server.api.pipeline, method, path, body).await.status();
+                assert!(if *needed == pool { code == 429 } else { code.is_success() }, "{method} {path} without {pool}: {code}");
             }
         }
     }
 
     #[tokio::test]
-    async fn a_long_past_is_read_in_turn_and_the_present_at_once() {
+    async fn watch_history_is_queued_but_live_events_are_not() {
         let server = server().await;
         let large = |name| json!({"metadata": {"name": name}, "data": {"a": "x".repeat(LARGE_BYTES)}});
         let version = version_of(&server.post(CONFIGMAPS, &large("past")).await.expect(201));
-        let taken = all_of(&server.api.pipeline.flow_control.fairness.catching_up);
+        let taken = take_all(&server.api.pipeline.flow_control.fairness.watch_catch_up);
         let watch = async |after| {
             let path = format!("{CONFIGMAPS}?watch=true&resourceVersion={after}");
-            ask_as_client(&server.api.pipeline, "GET", &path, "").await.into_body().into_data_stream()
+            send_as_client(&server.api.pipeline, "GET", &path, "").await.into_body().into_data_stream()
         };
         let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
         server.post(CONFIGMAPS, &large("present")).await.expect(201);
         assert!(up_to_date.next().await.is_some());
         tokio::time::pause();
-        assert!(tokio::time::timeout(SEAT_PATIENCE / 2, behind.next()).await.is_err());
+        assert!(tokio::time::timeout(SEAT_TIMEOUT / 2, behind.next()).await.is_err());
         drop(taken);
         assert!(behind.next().await.is_some());
     }
 
     #[tokio::test]
-    async fn nodes_write_while_others_fill_the_room_for_bodies() {
+    async fn nodes_can_write_when_body_budget_is_exhausted() {
         let server = server().await;
         let flow_control = &server.api.pipeline.flow_control;
         let _others: Vec<_> = (1..usize::BITS)
             .map(|number| {
-                let mut body = flow_control.fairness.arrived.begin(&Identity::new(format!("other-{number}"), &[]));
-                assert!(body.add(crate::flow_control::body_budget::WAITING_BYTES >> number));
+                let mut body = flow_control.fairness.body_budget.reserve(&Identity::new(format!("other-{number}"), &[]));
+                assert!(body.add(crate::flow_control::body_budget::BODY_BUDGET_BYTES >> number));
                 body
             })
             .collect();
-        for (caller, fine) in [(Identity::new("ann", &[]), false), (Identity::new("system:node:n", &["system:nodes"]), true)] {
+        for (caller, expected) in [(Identity::new("ann", &[]), false), (Identity::new("system:node:n", &["system:nodes"]), true)] {
             let request = RequestInfo { caller: Arc::new(caller), peer: Some(client(1)), ..RequestInfo::default() };
-            let result = flow_control.throttle(&request, &OnceLock::new()).read(Body::from("{}")).await;
-            assert_eq!(result.is_ok(), fine, "{}", request.caller.user);
+            let result = flow_control.throttle(&request, &OnceLock::new()).read_body(Body::from("{}")).await;
+            assert_eq!(result.is_ok(), expected, "{}", request.caller.user);
         }
     }
 }

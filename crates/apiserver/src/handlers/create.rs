@@ -17,76 +17,76 @@ use crate::{
         body,
         negotiation::{self, Shape},
         render,
-        response::Answer,
+        response::ApiResponse,
     },
-    error::Outcome,
+    error::ApiResult,
     registry::{
         bootstrap,
-        create::{Owner, insert_as},
-        update::{self, Write},
+        create::{FieldOwner, insert_as},
+        update::{self, WriteRequest},
     },
-    storage::cache::Decoded,
+    storage::cache::DecodedObject,
     strategy::KindStrategy,
 };
 
-pub(crate) async fn create(exchange: &Exchange<'_>, kind: &'static Kind, namespace: Option<&str>, content: Body) -> Outcome<Answer> {
+pub(crate) async fn create(exchange: &Exchange<'_>, kind: &'static Kind, namespace: Option<&str>, content: Body) -> ApiResult<ApiResponse> {
     if kind.namespaced() && namespace.is_none() {
         return Err(Status::method_not_allowed("create", kind).into());
     }
-    let options = write_options::read(&exchange.request.query, "CreateOptions")?;
+    let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
-    let bytes = exchange.throttle.read(content).await?;
+    let bytes = exchange.throttle.read_body(content).await?;
     exchange.throttle.pace_create(namespace, bytes.len()).await;
-    let (value, duplicates) = body::object(kind, &exchange.request.headers, &bytes)?;
+    let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
     let decoded = decode::object(kind, value, duplicates, options.validation)?;
     let (object, warnings) =
-        brought(exchange, kind, namespace, decoded.object, options.dry_run, Owner::Creator(&options.manager(&exchange.request.headers)))
+        create_object(exchange, kind, namespace, decoded.object, options.dry_run, FieldOwner::Creator(&options.manager(&exchange.request.headers)))
             .await?;
-    let body = render::stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
-    Ok(Answer::created(body).warned(decoded.warnings).warned(warnings))
+    let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
+    Ok(ApiResponse::created(body).with_warnings(decoded.warnings).with_warnings(warnings))
 }
 
-/// An apply of what does not exist.
-pub(crate) async fn applied(
+/// Handles an apply to an object that does not exist.
+pub(crate) async fn create_on_apply(
     exchange: &Exchange<'_>,
-    write: &Write<'_>,
+    write: &WriteRequest<'_>,
     config: &Value,
     options: &WriteOptions,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     update::check_names(write, config)?;
-    filter::may_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
+    filter::authorize_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
     let time = exchange.state.storage.time();
     let manager = options.manager(&exchange.request.headers);
     let author = write.author(&manager, &time);
     let applied = managed_fields::apply(write.kind, None, config, &author, options.force)?;
     let object = without_version(applied.object.clone());
-    brought(exchange, write.kind, write.namespace, object, options.dry_run, Owner::Applier(&applied, &manager)).await
+    create_object(exchange, write.kind, write.namespace, object, options.dry_run, FieldOwner::Applier(&applied, &manager)).await
 }
 
-/// A PUT of what does not exist, of a kind that is made so too.
-pub(crate) async fn put(exchange: &Exchange<'_>, write: &Write<'_>, object: Value, manager: &str) -> Outcome<(Arc<Decoded>, Vec<String>)> {
-    filter::may_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
+/// Handles a PUT to an object that does not exist, for kinds that allow create on update.
+pub(crate) async fn create_on_update(exchange: &Exchange<'_>, write: &WriteRequest<'_>, object: Value, manager: &str) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    filter::authorize_create(&exchange.state.authorizer, exchange.request, write.kind, write.namespace, write.name).await?;
     let object = without_version(object);
-    brought(exchange, write.kind, write.namespace, object, write.dry_run, Owner::Creator(manager)).await
+    create_object(exchange, write.kind, write.namespace, object, write.dry_run, FieldOwner::Creator(manager)).await
 }
 
-/// `insert`, and what a new namespace gets besides.
-async fn brought(
+/// Inserts the object and, for a Namespace, its default objects.
+async fn create_object(
     exchange: &Exchange<'_>,
     kind: &'static Kind,
     namespace: Option<&str>,
     object: Value,
     dry_run: bool,
-    owner: Owner<'_>,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
-    let made = insert_as(&exchange.state.registry, &exchange.request.caller, kind, namespace, object, dry_run, owner).await?;
+    owner: FieldOwner<'_>,
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    let created = insert_as(&exchange.state.registry, &exchange.request.caller, kind, namespace, object, dry_run, owner).await?;
     if KindStrategy::for_kind(kind).is_namespace && !dry_run {
-        bootstrap::add_default_objects(&exchange.state.registry, meta::name(&made.0.object)).await?;
+        bootstrap::add_default_objects(&exchange.state.registry, meta::name(&created.0.object)).await?;
     }
-    Ok((admission::token_secret::told(&exchange.state.authorizer, &exchange.request.caller, kind, made.0).await?, made.1))
+    Ok((admission::token_secret::redact_token(&exchange.state.authorizer, &exchange.request.caller, kind, created.0).await?, created.1))
 }
 
-/// The version that the caller knew is gone with the object.
+/// Removes `resourceVersion`, which refers to an object that no longer exists.
 fn without_version(mut object: Value) -> Value {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");

@@ -1,7 +1,7 @@
-//! DeleteOptions (spec/api.md 4.5, 6.6).
+//! Parses and validates DeleteOptions from the body or, if it is empty, the query (spec/api.md 4.5,
+//! 6.6).
 //!
-//! In: the body in any accepted type, or the query when the body is empty. Out: checked options. Never: a default policy; that is the
-//! kind's.
+//! The default propagation policy depends on the kind and is applied later.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -12,9 +12,9 @@ use piecework_api::{
 use piecework_json::Value;
 
 use super::write_options;
-use crate::{codec::body, error::Outcome, request::query::Query, storage::deletion::DeleteOptions};
+use crate::{codec::body, error::ApiResult, request::query::Query, storage::deletion::DeleteOptions};
 
-pub(crate) fn read(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> Outcome<DeleteOptions> {
+pub(crate) fn parse(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> ApiResult<DeleteOptions> {
     if !bytes.is_empty() {
         let (value, _) = body::parse(headers, bytes)?;
         return from_value(&value);
@@ -23,7 +23,7 @@ pub(crate) fn read(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> Outcome
     if let Some(seconds) = query.integer("gracePeriodSeconds")? {
         value.insert("gracePeriodSeconds", seconds.into());
     }
-    if let Some(policy) = query.text("propagationPolicy") {
+    if let Some(policy) = query.non_empty("propagationPolicy") {
         value.insert("propagationPolicy", policy.into());
     }
     if let Some(orphan) = query.boolean("orphanDependents") {
@@ -33,21 +33,21 @@ pub(crate) fn read(headers: &HeaderMap, query: &Query, bytes: &Bytes) -> Outcome
     from_value(&Value::Object(value))
 }
 
-/// Options from their object form (also inside an Eviction).
-pub(crate) fn from_value(value: &Value) -> Outcome<DeleteOptions> {
+/// Parses a DeleteOptions object, which may also be embedded in an Eviction.
+pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
     let Some(fields) = value.as_object() else { return Err(Status::bad_request("delete options must be an object").into()) };
     if !matches!(fields.get("kind").and_then(Value::as_str), None | Some("" | "DeleteOptions")) {
         return Err(Status::bad_request("the body of a DELETE must be of kind DeleteOptions").into());
     }
-    let wrong = |field: &str, expected: &str| Status::bad_request(format!("DeleteOptions.{field} must be {expected}"));
+    let type_error = |field: &str, expected: &str| Status::bad_request(format!("DeleteOptions.{field} must be {expected}"));
     let present = |field: &str| fields.get(field).filter(|value| !value.is_null());
     let mut errors = Vec::new();
     let mut options = DeleteOptions::default();
     if let Some(seconds) = present("gracePeriodSeconds") {
-        options.grace_period_seconds = Some(seconds.as_i64().ok_or_else(|| wrong("gracePeriodSeconds", "a whole number"))?);
+        options.grace_period_seconds = Some(seconds.as_i64().ok_or_else(|| type_error("gracePeriodSeconds", "an integer"))?);
     }
     if let Some(orphan) = present("orphanDependents") {
-        options.orphan_dependents = Some(orphan.as_bool().ok_or_else(|| wrong("orphanDependents", "a boolean"))?);
+        options.orphan_dependents = Some(orphan.as_bool().ok_or_else(|| type_error("orphanDependents", "a boolean"))?);
     }
     if let Some(policy) = present("propagationPolicy") {
         if options.orphan_dependents.is_some() {
@@ -61,24 +61,24 @@ pub(crate) fn from_value(value: &Value) -> Outcome<DeleteOptions> {
             Some(other) => {
                 errors.push(FieldError::not_supported("propagationPolicy", other, &["Foreground", "Background", "Orphan", "nil"]));
             }
-            None => return Err(wrong("propagationPolicy", "a string").into()),
+            None => return Err(type_error("propagationPolicy", "a string").into()),
         }
     }
-    // A precondition or a dryRun that cannot be read must stop the deletion, not be taken as absent.
+    // A malformed precondition or dryRun must fail the request rather than be ignored.
     if let Some(preconditions) = present("preconditions") {
-        let preconditions = preconditions.as_object().ok_or_else(|| wrong("preconditions", "an object"))?;
+        let preconditions = preconditions.as_object().ok_or_else(|| type_error("preconditions", "an object"))?;
         let text = |field: &str| match preconditions.get(field) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text.clone())),
-            Some(_) => Err(wrong(&format!("preconditions.{field}"), "a string")),
+            Some(_) => Err(type_error(&format!("preconditions.{field}"), "a string")),
         };
         options.uid = text("uid")?.map(String::from);
         options.resource_version = text("resourceVersion")?.map(String::from);
     }
     if let Some(values) = present("dryRun") {
-        let list_of_strings = || wrong("dryRun", "a list of strings");
+        let list_of_strings = || type_error("dryRun", "a list of strings");
         let values: Option<Vec<&str>> = values.as_array().ok_or_else(list_of_strings)?.iter().map(Value::as_str).collect();
-        options.dry_run = write_options::dry_run(&values.ok_or_else(list_of_strings)?, &mut errors);
+        options.dry_run = write_options::parse_dry_run(&values.ok_or_else(list_of_strings)?, &mut errors);
     }
     if errors.is_empty() { Ok(options) } else { Err(Status::invalid_options("DeleteOptions", errors).into()) }
 }

@@ -1,26 +1,25 @@
-//! GET of one object (spec/api.md 6.3).
-//!
-//! In: a name. Out: the object, its row, or its metadata. Never: a state older than the revision asked for.
+//! GET of one object (spec/api.md 6.3). The result is at least as new as the requested
+//! `resourceVersion`.
 
 use super::Exchange;
 use crate::{
     codec::{
         negotiation::{self, Shape},
         render,
-        response::Answer,
+        response::ApiResponse,
     },
-    error::Outcome,
+    error::ApiResult,
     request::path::ResourcePath,
-    storage::{lookup::stored, revisions},
+    storage::{lookup::get_object, revisions},
 };
 
-pub(crate) async fn get(exchange: &Exchange<'_>, path: &ResourcePath, name: &str) -> Outcome<Answer> {
+pub(crate) async fn get(exchange: &Exchange<'_>, path: &ResourcePath, name: &str) -> ApiResult<ApiResponse> {
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
-    // A revision of the future is waited for without a seat.
-    if let Some(text) = exchange.request.query.text("resourceVersion") {
-        revisions::reached(&exchange.state.storage, revisions::parse(text)?).await?;
+    // Wait for a future revision before taking a seat.
+    if let Some(text) = exchange.request.query.non_empty("resourceVersion") {
+        revisions::wait_for(&exchange.state.storage, revisions::parse(text)?).await?;
     }
-    exchange.throttle.sit_to_read().await?;
-    let object = stored(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
-    Ok(Answer::ok(render::stored(&exchange.state.storage.clock, path.kind, &object, representation, &exchange.request.query)?))
+    exchange.throttle.acquire_read_seat().await?;
+    let object = get_object(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
+    Ok(ApiResponse::ok(render::convert_stored(&exchange.state.storage.clock, path.kind, &object, representation, &exchange.request.query)?))
 }

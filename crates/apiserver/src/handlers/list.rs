@@ -6,33 +6,33 @@ use http::Response;
 use super::Exchange;
 use crate::{
     codec::list_writer::ListWriter,
-    error::Outcome,
+    error::ApiResult,
     request::path::ResourcePath,
     storage::{
         keys,
         list_options::{self, ListOptions, Purpose},
-        scan::{Each, Listed, only_name, snapshot, visit_at},
+        scan::{Visitor, ScanResult, single_name, resolve_revision, visit_at},
     },
 };
 
-pub(crate) async fn list(exchange: &Exchange<'_>, path: &ResourcePath) -> Outcome<Response<Body>> {
+pub(crate) async fn list(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiResult<Response<Body>> {
     let mut writer = ListWriter::new(exchange.request, path.kind, exchange.state.storage.now())?;
-    let options = list_options::read(&exchange.request.query, path.kind, Purpose::List)?;
-    let listed = visit_in_turn(exchange, path, &options, &mut |found| writer.add(found)).await?;
-    writer.finish(&listed)
+    let options = list_options::parse(&exchange.request.query, path.kind, Purpose::List)?;
+    let list_meta = visit_throttled(exchange, path, &options, &mut |item| writer.add(item)).await?;
+    writer.finish(&list_meta)
 }
 
-/// For a request that has no seat yet.
-pub(crate) async fn visit_in_turn(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, each: Each<'_>) -> Outcome<Listed> {
+/// Acquires a seat and then visits each matching object.
+pub(crate) async fn visit_throttled(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, visitor: Visitor<'_>) -> ApiResult<ScanResult> {
     let (storage, kind, namespace) = (&exchange.state.storage, path.kind, path.namespace.as_deref());
-    // A revision of the future is waited for without a seat.
-    let at = snapshot(storage, options).await?;
-    let looked_at = match only_name(kind, namespace, options, at) {
+    // Wait for a future revision before taking a seat.
+    let revision = resolve_revision(storage, options).await?;
+    let scan_bytes = match single_name(kind, namespace, options, revision) {
         Some(_) => 0,
-        // What there was then, and how much has happened since, nobody knows before it is read.
-        None if at.is_some() => usize::MAX,
-        None => storage.store.held(&keys::collection(kind, namespace)).in_directory,
+        // The cost of reading a past revision is unknown in advance.
+        None if revision.is_some() => usize::MAX,
+        None => storage.store.usage(&keys::collection(kind, namespace)).in_directory,
     };
-    exchange.throttle.sit_to_list(looked_at).await?;
-    visit_at(storage, kind, namespace, options, at, each).await
+    exchange.throttle.acquire_list_seat(scan_bytes).await?;
+    visit_at(storage, kind, namespace, options, revision, visitor).await
 }

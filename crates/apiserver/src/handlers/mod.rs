@@ -42,7 +42,7 @@ pub(crate) struct HandlerState {
     pub(crate) documents: Documents,
     pub(crate) node_agents: NodeAgents,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) more_metrics: OnceLock<MetricsText>,
+    pub(crate) extra_metrics: OnceLock<MetricsText>,
 }
 
 /// The arguments that every handler receives.

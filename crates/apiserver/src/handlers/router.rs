@@ -13,52 +13,52 @@ use super::{
 };
 use crate::{
     codec::{body, response},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     request::{
         path::{ResourcePath, Target},
-        route::Asked,
+        route::Route,
         subresource::Part,
         verb::Verb,
     },
     storage::capacity,
 };
 
-pub(crate) async fn route(exchange: &Exchange<'_>, asked: &Asked, body: Body) -> Outcome<Response<Body>> {
-    let Asked { method, uri, target, verb } = asked;
+pub(crate) async fn route(exchange: &Exchange<'_>, route: &Route, body: Body) -> ApiResult<Response<Body>> {
+    let Route { method, uri, target, verb } = route;
     let (path, verb) = (uri.path(), *verb);
-    if let Some(resource) = asked.passed_on() {
+    if let Some(resource) = route.proxy_target() {
         return proxy::proxy(exchange, resource, (method, uri), body).await;
     }
-    body::expected(&exchange.request.headers, &body)?;
+    body::check_announced_size(&exchange.request.headers, &body)?;
     match target {
-        Target::Resource(resource) => return resource_request(exchange, resource, verb, body).await,
+        Target::Resource(resource) => return route_resource(exchange, resource, verb, body).await,
         Target::CreateOnly { resource, namespace } => {
             if verb != Verb::Create {
                 return Err(method_not_allowed(verb, resource.plural));
             }
             return Ok(reviews::create(exchange, resource, namespace.as_deref(), body).await?.into_response(&exchange.request.headers));
         }
-        Target::Unknown => return Err(discovery::nothing_at(path)),
+        Target::Unknown => return Err(discovery::path_not_found(path)),
         _ if verb != Verb::Get => return Err(method_not_allowed(verb, path)),
         _ => {}
     }
     if matches!(target, Target::OpenApiV2 | Target::OpenApiV3(_)) {
-        exchange.throttle.sit_to_read().await?;
+        exchange.throttle.acquire_read_seat().await?;
     }
     let headers = &exchange.request.headers;
     match target {
         Target::Root => Ok(response::json(StatusCode::OK, &discovery::paths())),
         Target::Version => Ok(response::json(StatusCode::OK, &version::document())),
         Target::Health { endpoint, check } => {
-            health::answer(endpoint, check.as_deref(), &exchange.request.query, exchange.state.storage.store.as_ref()).await
+            health::handle(endpoint, check.as_deref(), &exchange.request.query, exchange.state.storage.store.as_ref()).await
         }
         Target::Metrics => {
             let revision = exchange.state.storage.store.revision().await.ok();
             let mut text = exchange.state.metrics.text(revision)
                 + &exchange.state.storage.store.metrics()
                 + &capacity::metrics(&exchange.state.storage);
-            if let Some(more) = exchange.state.more_metrics.get() {
-                text.push_str(&more());
+            if let Some(render_extra) = exchange.state.extra_metrics.get() {
+                text.push_str(&render_extra());
             }
             Ok(response::with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()))
         }
@@ -71,18 +71,18 @@ pub(crate) async fn route(exchange: &Exchange<'_>, asked: &Asked, body: Body) ->
         Target::OpenApiV3(document) => openapi::v3(document, headers, &exchange.request.query),
         Target::OpenIdConfiguration => Ok(openid::configuration(&exchange.state.cluster.advertise)),
         Target::OpenIdKeys => Ok(openid::keys(&exchange.state.authenticator.token_key)),
-        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => Err(Failure::PageNotFound),
+        Target::Resource(_) | Target::CreateOnly { .. } | Target::Unknown => Err(ApiError::PageNotFound),
     }
 }
 
-fn method_not_allowed(verb: Verb, what: &str) -> Failure {
-    Status::failure(405, "MethodNotAllowed", format!("{} is not supported on {what:?}", verb.name())).into()
+fn method_not_allowed(verb: Verb, target: &str) -> ApiError {
+    Status::failure(405, "MethodNotAllowed", format!("{} is not supported on {target:?}", verb.name())).into()
 }
 
 /// Handles a write to a kind that never has objects. Only requests that would create one are 405.
 /// The others behave as for any absent object: clients that clean up, such as `helm uninstall`,
 /// tolerate no error but 404.
-async fn write_empty_kind(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
+async fn write_empty_kind(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> ApiResult<Response<Body>> {
     let status = match (verb, path.name.as_deref()) {
         (Verb::DeleteCollection, _) => return delete::delete_collection(exchange, path, body).await,
         (Verb::Patch, Some(_)) if body::media_type(&exchange.request.headers) == patch::APPLY => {
@@ -94,7 +94,7 @@ async fn write_empty_kind(exchange: &Exchange<'_>, path: &ResourcePath, verb: Ve
     Err(status.into())
 }
 
-async fn resource_request(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> Outcome<Response<Body>> {
+async fn route_resource(exchange: &Exchange<'_>, path: &ResourcePath, verb: Verb, body: Body) -> ApiResult<Response<Body>> {
     let kind = path.kind;
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
     if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
@@ -114,13 +114,13 @@ async fn resource_request(exchange: &Exchange<'_>, path: &ResourcePath, verb: Ve
     if verb == Verb::Watch {
         return watch::watch(exchange, path).await;
     }
-    let answer = match path.subresource.as_deref() {
+    let response = match path.subresource.as_deref() {
         Some("log") if verb == Verb::Get => {
             return log::log(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name).await;
         }
-        Some(what @ ("attach" | "exec" | "portforward")) if matches!(verb, Verb::Get | Verb::Create) => {
+        Some(subresource @ ("attach" | "exec" | "portforward")) if matches!(verb, Verb::Get | Verb::Create) => {
             let namespace = path.namespace.as_deref().unwrap_or_default();
-            return streams::connect(exchange, kind, namespace, name, what).await;
+            return streams::connect(exchange, kind, namespace, name, subresource).await;
         }
         Some("binding") if verb == Verb::Create => {
             binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body).await?
@@ -132,7 +132,7 @@ async fn resource_request(exchange: &Exchange<'_>, path: &ResourcePath, verb: Ve
             token_request::create(exchange, kind, path.namespace.as_deref().unwrap_or_default(), name, body).await?
         }
         subresource => {
-            let Some(part) = Part::of(subresource) else { return not_allowed() };
+            let Some(part) = Part::from_subresource(subresource) else { return not_allowed() };
             match verb {
                 Verb::Get if part != Part::Finalize => get::get(exchange, path, name).await?,
                 Verb::Update => update::put(exchange, path, name, part, body).await?,
@@ -142,5 +142,5 @@ async fn resource_request(exchange: &Exchange<'_>, path: &ResourcePath, verb: Ve
             }
         }
     };
-    Ok(answer.into_response(&exchange.request.headers))
+    Ok(response.into_response(&exchange.request.headers))
 }

@@ -9,36 +9,36 @@ use crate::{
         body,
         negotiation::{self, Shape},
         render,
-        response::Answer,
+        response::ApiResponse,
     },
-    error::{Failure, Outcome},
-    registry::update::{self, Wanted, Write, check_uid},
+    error::{ApiError, ApiResult},
+    registry::update::{self, DesiredState, WriteRequest, check_uid},
     request::{path::ResourcePath, subresource::Part},
 };
 
-pub(crate) async fn put(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, part: Part, content: Body) -> Outcome<Answer> {
+pub(crate) async fn put(exchange: &Exchange<'_>, path: &ResourcePath, name: &str, part: Part, content: Body) -> ApiResult<ApiResponse> {
     let kind = path.kind;
-    let options = write_options::read(&exchange.request.query, "UpdateOptions")?;
+    let options = write_options::parse(&exchange.request.query, "UpdateOptions")?;
     let representation = negotiation::representation(&exchange.request.headers, Shape::One)?;
-    let bytes = exchange.throttle.read(content).await?;
-    let (value, duplicates) = body::object(kind, &exchange.request.headers, &bytes)?;
+    let bytes = exchange.throttle.read_body(content).await?;
+    let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
     let decoded = decode::object(kind, value, duplicates, options.validation)?;
-    let write = Write { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, by: &exchange.request.caller };
-    let wanted = decoded.object;
+    let write = WriteRequest { kind, namespace: path.namespace.as_deref(), name, part, dry_run: options.dry_run, caller: &exchange.request.caller };
+    let desired = decoded.object;
     let manager = options.manager(&exchange.request.headers);
-    let written = update::write(&exchange.state.registry, &write, Some(&manager), |_| {
-        Ok(Wanted { object: wanted.clone(), warnings: Vec::new(), applied: None })
+    let result = update::write(&exchange.state.registry, &write, Some(&manager), |_| {
+        Ok(DesiredState { object: desired.clone(), warnings: Vec::new(), applied: None })
     })
     .await;
-    let creates = kind.create_on_update && part == Part::Main && meta::name(&wanted) == name;
-    let missing = matches!(&written, Err(Failure::Status(status)) if status.code == 404);
-    let created = missing && creates;
+    let can_create = kind.create_on_update && part == Part::Main && meta::name(&desired) == name;
+    let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
+    let created = missing && can_create;
     if created {
-        // Who has read the object before it was deleted must not bring it back.
-        check_uid(kind, name, meta::uid(&wanted), "")?;
+        // A client that read the object before its deletion must not recreate it.
+        check_uid(kind, name, meta::uid(&desired), "")?;
     }
-    let (object, warnings) = if created { create::put(exchange, &write, wanted, &manager).await? } else { written? };
-    let body = render::stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
-    let answer = if created { Answer::created(body) } else { Answer::ok(body) };
-    Ok(answer.warned(decoded.warnings).warned(warnings))
+    let (object, warnings) = if created { create::create_on_update(exchange, &write, desired, &manager).await? } else { result? };
+    let body = render::convert_stored(&exchange.state.storage.clock, kind, &object, representation, &exchange.request.query)?;
+    let response = if created { ApiResponse::created(body) } else { ApiResponse::ok(body) };
+    Ok(response.with_warnings(decoded.warnings).with_warnings(warnings))
 }

@@ -7,16 +7,16 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::{HeaderValue, Response, header};
 use piecework_store::Revision;
-use piecework_streaming::{negotiation::messages, send_lines};
+use piecework_streaming::{negotiation::negotiate_watch, send_lines};
 
 use super::{Exchange, list, subresources::streams, websocket};
 use crate::{
     codec::{
-        chunks::{ChunkWriter, in_turn},
+        chunks::{ChunkWriter, yield_if_full},
         negotiation::{self, Encoding, Shape},
         render,
     },
-    error::Outcome,
+    error::ApiResult,
     request::path::ResourcePath,
     storage::{
         keys,
@@ -29,55 +29,56 @@ use crate::{
     },
 };
 
-/// Shortest and longest life of a watch without `timeoutSeconds`, in seconds; spread so that clients do not come back all at once.
+/// Range of the random timeout for a watch without `timeoutSeconds`, in seconds. The spread keeps
+/// clients from reconnecting all at once.
 pub const DEFAULT_WATCH_SECONDS: (u64, u64) = (1800, 3600);
 
-/// Longest `timeoutSeconds` that is honoured, in seconds.
+/// Upper limit on `timeoutSeconds`.
 pub const MAX_WATCH_SECONDS: u64 = 24 * 3600;
 
 /// Where a watch starts.
-struct Start {
+struct WatchStart {
     /// Changes up to this revision are not sent.
     after: Revision,
-    /// Events of what exists already.
+    /// Synthetic ADDED events for existing objects.
     initial: VecDeque<Bytes>,
 }
 
-pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> Outcome<Response<Body>> {
+pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> ApiResult<Response<Body>> {
     let kind = path.kind;
     let representation = negotiation::representation(&exchange.request.headers, Shape::Watch)?;
-    let include = render::include(representation, &exchange.request.query)?;
-    let mut options = list_options::read(&exchange.request.query, kind, Purpose::Watch)?;
+    let include = render::parse_include(representation, &exchange.request.query)?;
+    let mut options = list_options::parse(&exchange.request.query, kind, Purpose::Watch)?;
     if let Some(name) = &path.name {
         options.fields.require_name(name);
     }
-    let encoding = negotiation::encoding_of(&exchange.request.headers, representation.kind().unwrap_or(kind.kind));
+    let encoding = negotiation::encoding_for_kind(&exchange.request.headers, representation.kind().unwrap_or(kind.kind));
     let mut writer = EventWriter::new(exchange.state.storage.clone(), kind, (representation, encoding), include, options.clone());
     let prefix = keys::collection(kind, path.namespace.as_deref());
-    let member = exchange.throttle.open_watch()?.map(PacedWatch::new);
-    let start = start(exchange, path, &options, &mut writer).await?;
+    let pacing = exchange.throttle.open_watch()?.map(PacedWatch::new);
+    let start = resolve_start(exchange, path, &options, &mut writer).await?;
     let seconds =
         options.timeout_seconds.unwrap_or_else(|| exchange.state.identifiers.between(DEFAULT_WATCH_SECONDS.0, DEFAULT_WATCH_SECONDS.1));
     let stream_options = StreamOptions {
         timeout: Duration::from_secs(seconds.min(MAX_WATCH_SECONDS)),
         bookmarks: options.bookmarks,
-        catch_up_queue: exchange.throttle.turns_to_catch_up(),
-        pacing: member,
+        catch_up_queue: exchange.throttle.catch_up_queue(),
+        pacing: pacing,
         stop: exchange.request.stop.clone(),
     };
     let events = Events::subscribe(writer, prefix, start.after, start.initial, stream_options).await?;
-    let chunks = stream::unfold(events, |mut events| async move { Some((in_turn(events.next().await?).await, events)) });
-    match (messages(&exchange.request.headers), exchange.request.upgrade.clone()) {
-        (Err(refusal), _) => return Ok(streams::refused(refusal)),
+    let chunks = stream::unfold(events, |mut events| async move { Some((yield_if_full(events.next().await?).await, events)) });
+    match (negotiate_watch(&exchange.request.headers), exchange.request.upgrade.clone()) {
+        (Err(rejection), _) => return Ok(streams::rejection_response(rejection)),
         (Ok(Some(head)), Some(upgrade)) if encoding != Encoding::Protobuf => {
-            // Its socket no longer counts among the connections.
+            // An upgraded socket no longer counts as a connection, so count it as a stream.
             let stream = exchange.throttle.open_stream()?;
             let chunks = chunks.inspect(move |_| {
-                let _kept = &stream;
+                let _permit = &stream;
             });
-            return Ok(websocket::switch(exchange, head, upgrade, |socket| send_lines(socket, chunks)));
+            return Ok(websocket::accept(exchange, head, upgrade, |socket| send_lines(socket, chunks)));
         }
-        // Where a connection cannot be upgraded, plain HTTP is what is left.
+        // Fall back to plain HTTP if the connection cannot be upgraded.
         _ => {}
     }
     let mut response = Response::new(Body::from_stream(chunks.map(Ok::<Bytes, std::convert::Infallible>)));
@@ -89,22 +90,22 @@ pub(crate) async fn watch(exchange: &Exchange<'_>, path: &ResourcePath) -> Outco
     Ok(response)
 }
 
-async fn start(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> Outcome<Start> {
-    let wanted = options.revision.unwrap_or(0);
+async fn resolve_start(exchange: &Exchange<'_>, path: &ResourcePath, options: &ListOptions, writer: &mut EventWriter) -> ApiResult<WatchStart> {
+    let requested = options.revision.unwrap_or(0);
     let replay = match options.send_initial_events {
         Some(true) => true,
         Some(false) => false,
-        None => wanted == 0,
+        None => requested == 0,
     };
     if !replay {
-        let after = if wanted == 0 { exchange.state.storage.store.revision().await? } else { wanted };
-        return Ok(Start { after, initial: VecDeque::new() });
+        let after = if requested == 0 { exchange.state.storage.store.revision().await? } else { requested };
+        return Ok(WatchStart { after, initial: VecDeque::new() });
     }
     let unpaged = ListOptions { limit: 0, version_match: Some(VersionMatch::NotOlderThan), ..options.clone() };
     let mut initial = ChunkWriter::default();
-    let listed = list::visit_in_turn(exchange, path, &unpaged, &mut |found| initial.write(|out| writer.added(found, out))).await?;
+    let list_meta = list::visit_throttled(exchange, path, &unpaged, &mut |item| initial.write(|out| writer.write_added(item, out))).await?;
     if options.send_initial_events == Some(true) && options.bookmarks {
-        initial.write(|out| out.extend(writer.bookmark(listed.revision, true)));
+        initial.write(|out| out.extend(writer.bookmark(list_meta.revision, true)));
     }
-    Ok(Start { after: listed.revision, initial: exchange.throttle.unsent(initial.finish()).collect() })
+    Ok(WatchStart { after: list_meta.revision, initial: exchange.throttle.track_chunks(initial.finish()).collect() })
 }

@@ -1,6 +1,4 @@
-//! Long answers as the messages of a WebSocket: watches and logs.
-//!
-//! In: the head that agrees to it, and who sends. Out: `101`; the socket goes to the sender. Never: a socket that outlives its connection.
+//! Upgrades a connection to a WebSocket for watches and logs.
 
 use axum::body::Body;
 use http::{HeaderMap, Response, StatusCode};
@@ -9,9 +7,11 @@ use hyper_util::rt::TokioIo;
 
 use super::Exchange;
 
-pub(crate) fn switch<F: Future<Output = ()> + Send>(
+/// Returns the `101` response and runs `send` on the upgraded socket until it finishes or the
+/// connection is closed.
+pub(crate) fn accept<F: Future<Output = ()> + Send>(
     exchange: &Exchange<'_>,
-    head: HeaderMap,
+    headers: HeaderMap,
     upgrade: OnUpgrade,
     send: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static,
 ) -> Response<Body> {
@@ -20,14 +20,14 @@ pub(crate) fn switch<F: Future<Output = ()> + Send>(
         match upgrade.await {
             Ok(upgraded) => tokio::select! {
                 biased;
-                () = connection.hung_up() => {}
+                () = connection.aborted() => {}
                 () = send(TokioIo::new(upgraded)) => {}
             },
-            Err(error) => tracing::debug!(%error, "switching to a WebSocket"),
+            Err(error) => tracing::debug!(%error, "failed to upgrade to a WebSocket"),
         }
     });
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = head;
+    *response.headers_mut() = headers;
     response
 }

@@ -1,7 +1,5 @@
-//! Query options of writes (spec/api.md 6.1, 6.7).
-//!
-//! In: the query, and the User-Agent for want of a `fieldManager`. Out: `dryRun`, `fieldValidation`, `force` and the manager as values.
-//! Never: a silently ignored value of a known option.
+//! Parses and validates the query options of writes: `dryRun`, `fieldValidation`, `force` and
+//! `fieldManager` (spec/api.md 6.1, 6.7).
 
 use http::{HeaderMap, header::USER_AGENT};
 use piecework_api::{
@@ -9,12 +7,12 @@ use piecework_api::{
     status::{FieldError, Status},
 };
 
-use crate::{error::Outcome, request::query::Query};
+use crate::{error::ApiResult, request::query::Query};
 
-/// Longest `fieldManager`, in bytes (spec/api.md 6.10).
+/// Maximum length of `fieldManager` in bytes (spec/api.md 6.10).
 pub const MAX_FIELD_MANAGER: usize = 128;
 
-/// Whether a patch is one of server-side apply.
+/// Distinguishes server-side apply from other writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// `fieldManager` is required, `force` allowed.
@@ -26,14 +24,15 @@ pub(crate) enum Mode {
 pub(crate) struct WriteOptions {
     pub(crate) dry_run: bool,
     pub(crate) validation: FieldValidation,
-    /// Takes fields over that others own.
+    /// Takes ownership of fields that other managers own.
     pub(crate) force: bool,
     /// `fieldManager`; empty when it is not given.
     manager: String,
 }
 
 impl WriteOptions {
-    /// Who owns what is written: `fieldManager`, else the User-Agent up to its first `/` (`kubectl` of `kubectl/v1.33.1 (linux/amd64)`).
+    /// Returns the field manager: `fieldManager`, or else the User-Agent up to its first `/`
+    /// (`kubectl` for `kubectl/v1.33.1 (linux/amd64)`).
     pub(crate) fn manager(&self, headers: &HeaderMap) -> String {
         if !self.manager.is_empty() {
             return self.manager.clone();
@@ -44,17 +43,17 @@ impl WriteOptions {
     }
 }
 
-/// Reads the options of a create or an update; `kind` is `CreateOptions` or `UpdateOptions`.
-pub(crate) fn read(query: &Query, kind: &str) -> Outcome<WriteOptions> {
-    read_for(query, kind, Mode::Other)
+/// Parses the options of a create or update. `kind` is `CreateOptions` or `UpdateOptions`.
+pub(crate) fn parse(query: &Query, kind: &str) -> ApiResult<WriteOptions> {
+    parse_with_mode(query, kind, Mode::Other)
 }
 
-/// The same for a PATCH.
-pub(crate) fn of_patch(query: &Query, mode: Mode) -> Outcome<WriteOptions> {
-    read_for(query, "PatchOptions", mode)
+/// Parses the options of a PATCH.
+pub(crate) fn parse_patch(query: &Query, mode: Mode) -> ApiResult<WriteOptions> {
+    parse_with_mode(query, "PatchOptions", mode)
 }
 
-fn read_for(query: &Query, kind: &str, mode: Mode) -> Outcome<WriteOptions> {
+fn parse_with_mode(query: &Query, kind: &str, mode: Mode) -> ApiResult<WriteOptions> {
     let mut errors = Vec::new();
     let force = query.boolean("force");
     if mode == Mode::Other && force.is_some() && kind == "PatchOptions" {
@@ -71,8 +70,8 @@ fn read_for(query: &Query, kind: &str, mode: Mode) -> Outcome<WriteOptions> {
         let detail = format!("invalid character U+{:04X} (at position {position})", u32::from(character));
         errors.push(FieldError::invalid("fieldManager", manager, detail));
     }
-    let dry_run = dry_run(&query.all("dryRun").collect::<Vec<_>>(), &mut errors);
-    let validation = match query.text("fieldValidation") {
+    let dry_run = parse_dry_run(&query.all("dryRun").collect::<Vec<_>>(), &mut errors);
+    let validation = match query.non_empty("fieldValidation") {
         None | Some("Warn") => FieldValidation::Warn,
         Some("Strict") => FieldValidation::Strict,
         Some("Ignore") => FieldValidation::Ignore,
@@ -87,8 +86,8 @@ fn read_for(query: &Query, kind: &str, mode: Mode) -> Outcome<WriteOptions> {
     Ok(WriteOptions { dry_run, validation, force: force.unwrap_or(false), manager: manager.to_owned() })
 }
 
-/// Only `All` is a value of `dryRun`; one that is not spoils them all.
-pub(crate) fn dry_run(values: &[&str], errors: &mut Vec<FieldError>) -> bool {
+/// Returns whether a dry run is requested. Any value other than `All` adds an error.
+pub(crate) fn parse_dry_run(values: &[&str], errors: &mut Vec<FieldError>) -> bool {
     if values.iter().any(|value| *value != "All") {
         errors.push(FieldError::not_supported("dryRun", values.to_vec(), &["All"]));
     }

@@ -1,34 +1,36 @@
-//! Why certificates, keys and TLS configurations cannot be read, made or used.
-//!
-//! In: errors of files, of the store and of cryptography. Out: one line that says what to do where somebody can. Never: a key.
+//! PKI errors. Messages are a single line, suggest a fix where possible and never include key
+//! material.
 
 use std::{fmt::Display, io, path::Path, path::PathBuf};
 
 use piecework_store::Error as StoreError;
 
+/// A failure to load, create or use a certificate, key or TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot {doing} {}: {source}", path.display())]
-    File { doing: &'static str, path: PathBuf, source: io::Error },
-    /// A certificate or key that does not hold together, or cannot be made.
-    #[error("{what}: {why}")]
-    Invalid { what: String, why: String },
-    /// Files that do not belong together, or are too old: the line says what to restore or to remove.
+    /// A file operation failed.
+    #[error("cannot {action} {}: {source}", path.display())]
+    File { action: &'static str, path: PathBuf, source: io::Error },
+    /// A certificate or key is malformed or cannot be generated.
+    #[error("{subject}: {reason}")]
+    Invalid { subject: String, reason: String },
+    /// The PKI directory is inconsistent or expired. The message says what to restore or remove.
     #[error("{0}")]
     Directory(String),
-    /// What was asked for is never issued.
+    /// The requested certificate cannot be issued.
     #[error("{0}")]
-    Refused(String),
-    #[error("the authority in the store: {0}")]
+    Rejected(String),
+    /// The shared CA could not be read from or written to the store.
+    #[error("failed to access the CA in the store: {0}")]
     Store(#[from] StoreError),
 }
 
-/// For `map_err`.
-pub(super) fn file(doing: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
-    move |source| Error::File { doing, path: path.to_owned(), source }
+/// Returns a `map_err` adapter that produces [`Error::File`].
+pub(super) fn file(action: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
+    move |source| Error::File { action, path: path.to_owned(), source }
 }
 
-/// For `map_err`.
-pub(super) fn invalid<E: Display>(what: impl Into<String>) -> impl FnOnce(E) -> Error {
-    move |why| Error::Invalid { what: what.into(), why: why.to_string() }
+/// Returns a `map_err` adapter that produces [`Error::Invalid`].
+pub(super) fn invalid<E: Display>(subject: impl Into<String>) -> impl FnOnce(E) -> Error {
+    move |reason| Error::Invalid { subject: subject.into(), reason: reason.to_string() }
 }

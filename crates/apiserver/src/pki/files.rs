@@ -1,16 +1,14 @@
-//! Private files, with errors that say what was done to which.
-//!
-//! In: paths and texts. Out: what `piecework_fs::private` makes of them. Never: an error without a path.
+//! Wrappers around `piecework_fs::private` that add the operation and path to errors.
 
 use std::path::Path;
 
 use super::{Error, error};
 
-pub(super) fn private_directory(path: &Path) -> Result<(), Error> {
+pub(super) fn create_private_directory(path: &Path) -> Result<(), Error> {
     piecework_fs::private::make_directory(path).map_err(error::file("use directory", path))
 }
 
-/// The text of a file; None when there is none.
+/// Reads a file, or returns `None` if it does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, Error> {
     piecework_fs::private::read(path).map_err(error::file("read", path))
 }

@@ -1,6 +1,4 @@
-//! What certificates say.
-//!
-//! In: names and the present instant. Out: certificate parameters, signed PEM. Never: a file; a key kept.
+//! Builds and signs CA, server and client certificates in memory.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 use pkcs8::{
@@ -16,21 +14,22 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Error, error::invalid, pem};
 
-/// Validity of the CA's certificate, in days; nothing renews it.
+/// Validity of the CA certificate in days. It is never renewed.
 pub const CA_DAYS: i64 = 36_500;
 /// Validity of server and client certificates, in days.
 pub const LEAF_DAYS: i64 = 365;
 /// A certificate with fewer days left is renewed.
 pub const RENEWAL_DAYS: i64 = 30;
-/// 2020-01-01. An authority that began with a clock that was ahead could not be used once the clock is right, and nobody can renew it.
-const AUTHORITY_BEGINS: Timestamp = Timestamp::constant(1_577_836_800, 0);
+/// The CA's fixed `notBefore`, 2020-01-01. A CA dated by a clock that was ahead would be unusable
+/// once the clock is corrected, and it cannot be renewed.
+const CA_NOT_BEFORE: Timestamp = Timestamp::constant(1_577_836_800, 0);
 
-/// A new CA: (certificate PEM, key PEM).
-pub(super) fn authority(name: &str, now: Timestamp) -> Result<(String, String), Error> {
-    let key = generate()?;
+/// Generates a CA and returns (certificate PEM, key PEM).
+pub(super) fn generate_ca(name: &str, now: Timestamp) -> Result<(String, String), Error> {
+    let key = generate_key()?;
     let mut params = CertificateParams::default();
-    // A machine without a battery begins in 1970.
-    validity(&mut params, AUTHORITY_BEGINS, AUTHORITY_BEGINS.max(now) + days(CA_DAYS));
+    // A host without a battery-backed clock boots in 1970.
+    set_validity(&mut params, CA_NOT_BEFORE, CA_NOT_BEFORE.max(now) + days(CA_DAYS));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -39,13 +38,14 @@ pub(super) fn authority(name: &str, now: Timestamp) -> Result<(String, String), 
     Ok((certificate.pem(), key.serialize_pem()))
 }
 
-/// A client, whose names are filled in afterwards (`subject`).
-pub(super) fn client(user: &str, now: Timestamp) -> Result<CertificateParams, Error> {
+/// Returns client certificate parameters with a placeholder subject, which the `subject` module
+/// replaces.
+pub(super) fn client_params(user: &str, now: Timestamp) -> Result<CertificateParams, Error> {
     if user.is_empty() {
-        return Err(Error::Refused("a client certificate needs a user name".into()));
+        return Err(Error::Rejected("a client certificate needs a user name".into()));
     }
     let mut params = CertificateParams::default();
-    leaf_validity(&mut params, now);
+    set_leaf_validity(&mut params, now);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "client");
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -53,10 +53,10 @@ pub(super) fn client(user: &str, now: Timestamp) -> Result<CertificateParams, Er
     Ok(params)
 }
 
-/// A server that answers under `names` (host names and addresses).
-pub(super) fn server(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
+/// Returns server certificate parameters for the host names and addresses in `names`.
+pub(super) fn server_params(names: &[String], now: Timestamp) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(names.to_vec()).map_err(invalid(format!("server certificate for {}", names.join(", "))))?;
-    leaf_validity(&mut params, now);
+    set_leaf_validity(&mut params, now);
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, "piecework");
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -64,9 +64,9 @@ pub(super) fn server(names: &[String], now: Timestamp) -> Result<CertificatePara
     Ok(params)
 }
 
-/// Signs for a new key: (certificate PEM, key PEM).
+/// Generates a key and signs a certificate for it. Returns (certificate PEM, key PEM).
 pub(super) fn sign(params: &CertificateParams, issuer: &Issuer<'_, KeyPair>) -> Result<(String, String), Error> {
-    let key = generate()?;
+    let key = generate_key()?;
     let certificate = params.signed_by(&key, issuer).map_err(invalid("certificate"))?;
     Ok((certificate.pem(), encode_sec1(&key).map_err(invalid("private key"))?))
 }
@@ -79,7 +79,7 @@ fn encode_sec1(key: &KeyPair) -> pkcs8::Result<String> {
     Ok(pem("EC PRIVATE KEY", &sec1.to_der()?))
 }
 
-fn generate() -> Result<KeyPair, Error> {
+fn generate_key() -> Result<KeyPair, Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid("private key"))
 }
 
@@ -87,43 +87,44 @@ fn days(number: i64) -> SignedDuration {
     SignedDuration::from_hours(24 * number)
 }
 
-/// From yesterday on, so that clocks may differ a little.
-fn leaf_validity(params: &mut CertificateParams, now: Timestamp) {
-    validity(params, now + days(-1), now + days(LEAF_DAYS));
+/// Backdates the certificate by a day to tolerate clock skew.
+fn set_leaf_validity(params: &mut CertificateParams, now: Timestamp) {
+    set_validity(params, now + days(-1), now + days(LEAF_DAYS));
 }
 
-fn validity(params: &mut CertificateParams, begin: Timestamp, end: Timestamp) {
+fn set_validity(params: &mut CertificateParams, not_before: Timestamp, not_after: Timestamp) {
     let date = |instant: Timestamp| {
         let day = instant.to_zoned(TimeZone::UTC).date();
         rcgen::date_time_ymd(i32::from(day.year()), day.month().unsigned_abs(), day.day().unsigned_abs())
     };
-    params.not_before = date(begin);
-    params.not_after = date(end);
+    params.not_before = date(not_before);
+    params.not_after = date(not_after);
     params.use_authority_key_identifier_extension = true;
 }
 
-/// From when until when a certificate is good, in seconds since 1970.
+/// A certificate's validity period, as Unix timestamps in seconds.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Period {
-    begin: i64,
-    end: i64,
+pub(super) struct ValidityPeriod {
+    not_before: i64,
+    not_after: i64,
 }
 
-impl Period {
-    pub(super) fn of(der: &[u8]) -> Result<Self, Error> {
+impl ValidityPeriod {
+    pub(super) fn from_certificate(der: &[u8]) -> Result<Self, Error> {
         let (_, certificate) = X509Certificate::from_der(der).map_err(invalid("certificate"))?;
         let validity = certificate.validity();
-        Ok(Period { begin: validity.not_before.timestamp(), end: validity.not_after.timestamp() })
+        Ok(ValidityPeriod { not_before: validity.not_before.timestamp(), not_after: validity.not_after.timestamp() })
     }
 
-    /// Whether fewer than `RENEWAL_DAYS` are left.
-    pub(super) fn ends_soon(self, now: Timestamp) -> bool {
-        self.end - now.as_second() < RENEWAL_DAYS * 24 * 3600
+    /// Returns whether fewer than `RENEWAL_DAYS` remain.
+    pub(super) fn expires_soon(self, now: Timestamp) -> bool {
+        self.not_after - now.as_second() < RENEWAL_DAYS * 24 * 3600
     }
 
-    /// Whether the certificate is to be issued again: also when it has not begun, as the clock was ahead then.
-    pub(super) fn is_due(self, now: Timestamp) -> bool {
-        self.ends_soon(now) || now.as_second() < self.begin
+    /// Returns whether the certificate expires soon, or is not yet valid because it was issued
+    /// while the clock was ahead.
+    pub(super) fn needs_renewal(self, now: Timestamp) -> bool {
+        self.expires_soon(now) || now.as_second() < self.not_before
     }
 }
 
@@ -138,10 +139,10 @@ mod tests {
     };
 
     #[test]
-    fn keys_are_of_their_certificates() {
-        let (certificate, key) = authority("ca", Timestamp::UNIX_EPOCH).unwrap();
+    fn key_matches_certificate() {
+        let (certificate, key) = generate_ca("ca", Timestamp::UNIX_EPOCH).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&certificate, KeyPair::from_pem(&key).unwrap()).unwrap();
-        let (certificate, key) = sign(&client("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
+        let (certificate, key) = sign(&client_params("me", Timestamp::UNIX_EPOCH).unwrap(), &issuer).unwrap();
         let der = PrivateKeyDer::from_pem_slice(key.as_bytes()).unwrap();
         assert!(matches!(der, PrivateKeyDer::Sec1(_)));
         let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()];
@@ -149,12 +150,12 @@ mod tests {
     }
 
     #[test]
-    fn an_authority_is_good_whatever_the_clock_said_when_it_was_made() {
-        let right = AUTHORITY_BEGINS + days(2500);
-        for made in [Timestamp::UNIX_EPOCH, right, right + days(3000)] {
-            let (certificate, _) = authority("ca", made).unwrap();
-            let period = Period::of(&CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
-            assert!(!period.is_due(right), "made at {made}");
+    fn ca_is_valid_regardless_of_clock_at_creation() {
+        let now = CA_NOT_BEFORE + days(2500);
+        for created_at in [Timestamp::UNIX_EPOCH, now, now + days(3000)] {
+            let (certificate, _) = generate_ca("ca", created_at).unwrap();
+            let period = ValidityPeriod::from_certificate(&CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
+            assert!(!period.needs_renewal(now), "created at {created_at}");
         }
     }
 }

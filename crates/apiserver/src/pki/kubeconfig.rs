@@ -1,35 +1,36 @@
-//! Access for people: a kubeconfig with all that it needs, and a file of it that stays good.
-//!
-//! In: the server's address, a user, the clock. Out: the text; the file, replaced as a whole before its certificate ends. Never: a
-//! file that others can read.
+//! Generates self-contained kubeconfigs and renews the administrator's file before its certificate
+//! expires.
 
 use std::{convert::Infallible, path::PathBuf, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 
-use super::{Error, Pki, certificate_der, files, issue::Period};
+use super::{Error, Pki, certificate_der, files, issue::ValidityPeriod};
 use crate::clock::{self, Clock};
 
-/// How often the certificate in a kubeconfig file is compared with the clock, which may be set at any time.
-pub const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// How often a kubeconfig file's certificate is checked for renewal. The wall clock can jump at any
+/// time.
+pub const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Pki {
-    /// A kubeconfig with embedded data for `server` (`host:port`, or a URL).
+    /// Generates a kubeconfig with embedded credentials for `server` (`host:port` or a URL).
     ///
     /// # Errors
-    /// When the names do not fit into a certificate.
+    ///
+    /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
+    /// [`Error::Invalid`] if signing fails.
     pub fn kubeconfig(&self, server: &str, user: &str, groups: &[&str]) -> Result<String, Error> {
         Ok(self.kubeconfig_at(server, user, groups, clock::now())?.0)
     }
 
-    /// Also says how long it is good.
-    fn kubeconfig_at(&self, server: &str, user: &str, groups: &[&str], now: Timestamp) -> Result<(String, Period), Error> {
+    /// Like `kubeconfig`, but also returns the certificate's validity.
+    fn kubeconfig_at(&self, server: &str, user: &str, groups: &[&str], now: Timestamp) -> Result<(String, ValidityPeriod), Error> {
         let (certificate, key) = self.sign_client(user, groups, now)?;
-        let period = Period::of(&certificate_der(&certificate)?)?;
+        let period = ValidityPeriod::from_certificate(&certificate_der(&certificate)?)?;
         let server = if server.starts_with("https://") { server.to_owned() } else { format!("https://{server}") };
         let encode = |pem: &str| STANDARD.encode(pem);
-        // JSON strings are YAML strings, so names need no rules of their own.
+        // JSON strings are valid YAML, so JSON escaping is enough.
         let quote = |text: &str| piecework_json::Value::from(text).to_string();
         let (server, user) = (quote(&server), quote(user));
         let (ca, certificate, key) = (encode(&self.ca_pem), encode(&certificate), encode(&key));
@@ -42,7 +43,7 @@ impl Pki {
     }
 }
 
-/// A user and the groups.
+/// A user name and its groups.
 type User = (&'static str, &'static [&'static str]);
 
 /// The kubeconfig of a running server's administrator.
@@ -51,39 +52,41 @@ pub struct KubeconfigFile {
     path: PathBuf,
     server: String,
     user: User,
-    /// Of the certificate that was written last.
-    written: Option<Period>,
+    /// Validity of the most recently written certificate.
+    validity: Option<ValidityPeriod>,
 }
 
 impl KubeconfigFile {
-    /// Writes nothing yet. `server`: `host:port`.
+    /// Creates the handle without writing the file. `server` is `host:port`.
     #[must_use]
     pub fn new(pki: Pki, path: PathBuf, server: String, user: User) -> Self {
-        KubeconfigFile { pki, path, server, user, written: None }
+        KubeconfigFile { pki, path, server, user, validity: None }
     }
 
-    /// Writes the file (0600) if it is not there or was not written yet, or if its certificate is to be renewed. Answers whether it did.
+    /// Writes the file with mode 0600 on the first call, if it is missing or if its certificate
+    /// needs renewal. Returns whether it was written.
     ///
     /// # Errors
-    /// When it cannot be written.
+    ///
+    /// Returns an error if the certificate cannot be issued or the file cannot be written.
     pub fn renew(&mut self, now: Timestamp) -> Result<bool, Error> {
-        if self.written.is_some_and(|period| !period.is_due(now)) && self.path.exists() {
+        if self.validity.is_some_and(|period| !period.needs_renewal(now)) && self.path.exists() {
             return Ok(false);
         }
         let (text, period) = self.pki.kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
         files::write_private(&self.path, &text)?;
-        self.written = Some(period);
+        self.validity = Some(period);
         Ok(true)
     }
 
-    /// Renews it whenever the clock says so. Ends only when dropped.
-    pub async fn keep(&mut self, clock: &Clock) -> Infallible {
+    /// Renews the file whenever necessary. Runs until dropped.
+    pub async fn run_renewal(&mut self, clock: &Clock) -> Infallible {
         loop {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             match self.renew(clock()) {
                 Ok(false) => {}
-                Ok(true) => tracing::info!("{} has a new certificate; copies of the file are to be made again", self.path.display()),
-                Err(error) => tracing::error!(%error, "the administrator's certificate was not renewed; trying again"),
+                Ok(true) => tracing::info!("renewed the certificate in {}; update any copies of this file", self.path.display()),
+                Err(error) => tracing::error!(%error, "failed to renew the administrator's certificate; retrying"),
             }
         }
     }

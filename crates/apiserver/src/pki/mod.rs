@@ -1,7 +1,7 @@
-//! Own CA, server and client certificates under `DIR/pki`, kubeconfig; created once, reused and renewed.
+//! Manages the cluster CA, server and client certificates and kubeconfigs under `DIR/pki`.
 //!
-//! In: a data directory. Out: PEM texts and TLS configurations, always with the ring provider. Never: a private key readable by others; a
-//! certificate of a CA that is not ours trusted.
+//! The CA is created once; other certificates are reused and renewed as needed. Private keys are
+//! readable only by their owner, and TLS configurations trust only the cluster CA.
 
 mod bundle;
 mod error;
@@ -35,10 +35,10 @@ use sha2::{Digest, Sha256};
 
 use crate::clock;
 use error::invalid;
-use renewal::{Issued, Renewed};
+use renewal::{IssuedCertificate, RenewingCertificate};
 use tls::ClientAuth;
 
-/// Name of the CA in its certificate.
+/// Common name of the CA.
 const CA_NAME: &str = "piecework-ca";
 /// Names and addresses that every server certificate has.
 const LOOPBACK_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -54,47 +54,51 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Opens `dir/pki`, creating directory (0700), CA key (0600) and certificate when they are missing.
+    /// Opens `dir/pki`, creating the directory (0700), CA key (0600) and certificate if they are
+    /// missing.
     ///
     /// # Errors
-    /// One line that says what cannot be read, written or understood.
+    ///
+    /// Returns [`Error::File`] on I/O errors, and [`Error::Directory`] if the key is missing or the
+    /// CA is invalid or about to expire.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let directory = dir.join("pki");
-        files::private_directory(&directory)?;
+        files::create_private_directory(&directory)?;
         let (certificate, key) = (directory.join("ca.crt"), directory.join("ca.key"));
         // The certificate is written last: without it, the key was never used.
         let (ca_pem, ca_key_pem) = match files::read(&certificate)? {
             Some(ca_pem) => {
-                let shown = key.display();
+                let key_path = key.display();
                 let key_pem = files::read(&key)?
-                    .ok_or_else(|| Error::Directory(format!("{shown} is missing; restore it, or remove {}", directory.display())))?;
+                    .ok_or_else(|| Error::Directory(format!("{key_path} is missing; restore it, or remove {}", directory.display())))?;
                 (ca_pem, key_pem)
             }
             None => {
-                // Or the certificate was lost, which every kubeconfig holds. Nothing else holds the key.
+                // The certificate may just have been lost. It can be recovered from any kubeconfig
+                // but the key cannot, so back it up.
                 if let Some(old) = files::read(&key)? {
-                    let kept = directory.join("ca.key.old");
-                    files::write_private(&kept, &old)?;
+                    let backup = directory.join("ca.key.old");
+                    files::write_private(&backup, &old)?;
                     tracing::warn!(
-                        "{} is missing: a new authority is made; the old one's key is {}",
+                        "{} is missing; generating a new CA and saving the old key as {}",
                         certificate.display(),
-                        kept.display()
+                        backup.display()
                     );
                 }
-                let (ca_pem, key_pem) = issue::authority(CA_NAME, clock::now())?;
+                let (ca_pem, key_pem) = issue::generate_ca(CA_NAME, clock::now())?;
                 files::write_private(&key, &key_pem)?;
                 files::write_private(&certificate, &ca_pem)?;
                 (ca_pem, key_pem)
             }
         };
-        let advice =
+        let with_hint =
             |error: Error| Error::Directory(format!("{}: {error}; restore it, or remove {}", certificate.display(), directory.display()));
-        let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(advice)?;
+        let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(with_hint)?;
         let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem };
-        pki.issuer().map_err(advice)?;
-        if issue::Period::of(&certificate_der(&pki.ca_pem)?)?.ends_soon(clock::now()) {
+        pki.issuer().map_err(with_hint)?;
+        if issue::ValidityPeriod::from_certificate(&certificate_der(&pki.ca_pem)?)?.expires_soon(clock::now()) {
             return Err(Error::Directory(format!(
-                "the CA certificate {} is at its end by this machine's clock ({:.0}); if that is right, stop everything that uses it and remove {}",
+                "the CA certificate {} has expired or expires soon according to the system clock ({:.0}); if the clock is correct, stop everything that uses the CA and remove {}",
                 certificate.display(),
                 clock::now(),
                 pki.directory.display()
@@ -112,10 +116,12 @@ impl Pki {
         issue::sign(params, &self.issuer()?)
     }
 
-    /// The key that signs ServiceAccount tokens, made when it is missing (`service-accounts.key`, 0600).
+    /// Loads the ServiceAccount token signing key, creating `service-accounts.key` (0600) if it is
+    /// missing.
     ///
     /// # Errors
-    /// When the file cannot be read, written or understood.
+    ///
+    /// Returns [`Error::File`] on I/O errors and [`Error::Directory`] if the key is malformed.
     pub fn token_key(&self) -> Result<TokenKey, Error> {
         let path = self.directory.join("service-accounts.key");
         let pem = match files::read(&path)? {
@@ -126,102 +132,112 @@ impl Pki {
                 pem
             }
         };
-        let advice = |error: Error| format!("{}: {error}; restore it, or remove it to make all tokens invalid", path.display());
-        TokenKey::from_pem(&pem).map_err(|error| Error::Directory(advice(error)))
+        let with_hint = |error: Error| format!("{}: {error}; restore it, or remove it to invalidate all tokens", path.display());
+        TokenKey::from_pem(&pem).map_err(|error| Error::Directory(with_hint(error)))
     }
 
-    /// A certificate for CN=user, O=groups: (certificate PEM, key PEM).
+    /// Issues a certificate for CN=user, O=groups and returns (certificate PEM, key PEM).
     ///
     /// # Errors
-    /// When the names do not fit into a certificate.
+    ///
+    /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups.
     #[cfg(test)]
     pub fn client_certificate(&self, user: &str, groups: &[&str]) -> Result<(String, String), Error> {
         self.sign_client(user, groups, clock::now())
     }
 
     fn sign_client(&self, user: &str, groups: &[&str], now: Timestamp) -> Result<(String, String), Error> {
-        let (certificate, key) = self.sign(&issue::client(user, now)?)?;
-        let authority = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
-        let named = subject::replace(&certificate_der(&certificate)?, user, groups, &authority)?;
-        Ok((pem("CERTIFICATE", &named), key))
+        let (certificate, key) = self.sign(&issue::client_params(user, now)?)?;
+        let ca_key = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
+        let der = subject::replace(&certificate_der(&certificate)?, user, groups, &ca_key)?;
+        Ok((pem("CERTIFICATE", &der), key))
     }
 
-    /// A server's TLS configuration for `names` and loopback; asks clients for a certificate without demanding one.
+    /// Builds a server TLS configuration for `names` and loopback. Client certificates are
+    /// optional.
     ///
     /// # Errors
-    /// When a name is no host name or address, or the files cannot be written.
+    ///
+    /// Returns [`Error::Invalid`] if a name is not a host name or address, and [`Error::File`] if
+    /// the certificate files cannot be read or written.
     pub fn server_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.server(names, ClientAuth::Optional)
+        self.build_server_config(names, ClientAuth::Optional)
     }
 
-    /// Builds the TLS configuration of the built-in node agent, which requires a client certificate.
+    /// Builds the TLS configuration of the built-in node agent, which requires a client
+    /// certificate.
     ///
     /// # Errors
-    /// As `server_config`.
+    ///
+    /// Fails under the same conditions as [`Pki::server_config`].
     pub fn agent_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
-        self.server(names, ClientAuth::Required)
+        self.build_server_config(names, ClientAuth::Required)
     }
 
-    fn server(&self, names: &[String], client_auth: ClientAuth) -> Result<rustls::ServerConfig, Error> {
+    fn build_server_config(&self, names: &[String], client_auth: ClientAuth) -> Result<rustls::ServerConfig, Error> {
         let certificates = self.server_certificates(names)?;
         tls::server(vec![certificate_der(&self.ca_pem)?], certificates, client_auth)
     }
 
-    /// The first is the one on disk, if that is good. Those that follow it while the server runs are not written: the next start makes its
-    /// own.
-    fn server_certificates(&self, names: &[String]) -> Result<Arc<Renewed>, Error> {
-        let mut all: Vec<String> = LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
-        all.extend(names.iter().cloned());
-        all.sort();
-        all.dedup();
-        let base = self.directory.join(format!("server-{}", self.fingerprint(&all)));
+    /// Starts with the certificate on disk if it is still valid. Renewals stay in memory; the next
+    /// startup issues its own.
+    fn server_certificates(&self, names: &[String]) -> Result<Arc<RenewingCertificate>, Error> {
+        let mut all_names: Vec<String> = LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
+        all_names.extend(names.iter().cloned());
+        all_names.sort();
+        all_names.dedup();
+        let base = self.directory.join(format!("server-{}", self.fingerprint(&all_names)));
         let (certificate, key) = (base.with_extension("crt"), base.with_extension("key"));
-        let known = files::read(&certificate)?.zip(files::read(&key)?);
-        let known = known.and_then(|texts| Issued::parse(&texts).ok()).filter(|known| !known.is_due(clock::now()));
+        let cached = files::read(&certificate)?.zip(files::read(&key)?);
+        let cached = cached.and_then(|pems| IssuedCertificate::parse(&pems).ok()).filter(|cached| !cached.needs_renewal(clock::now()));
         let pki = self.clone();
-        let sign = move |now: Timestamp| pki.sign(&issue::server(&all, now)?);
-        let first = match known {
-            Some(known) => known,
+        let sign = move |now: Timestamp| pki.sign(&issue::server_params(&all_names, now)?);
+        let initial = match cached {
+            Some(cached) => cached,
             None => {
-                let texts = sign(clock::now())?;
-                files::write_private(&key, &texts.1)?;
-                files::write_private(&certificate, &texts.0)?;
-                Issued::parse(&texts)?
+                let pems = sign(clock::now())?;
+                files::write_private(&key, &pems.1)?;
+                files::write_private(&certificate, &pems.0)?;
+                IssuedCertificate::parse(&pems)?
             }
         };
-        Ok(Arc::new(Renewed::new(first, sign)))
+        Ok(Arc::new(RenewingCertificate::new(initial, sign)))
     }
 
-    /// A client's TLS configuration that trusts only this CA and shows a certificate for CN=user, O=groups.
+    /// Builds a client TLS configuration that trusts only this CA and presents a certificate for
+    /// CN=user, O=groups.
     ///
     /// # Errors
-    /// When the names do not fit into a certificate.
+    ///
+    /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups, and
+    /// [`Error::Invalid`] if signing fails.
     pub fn client_config(&self, user: &str, groups: &[&str]) -> Result<rustls::ClientConfig, Error> {
         let certificates = self.client_certificates(user, groups)?;
         tls::client(certificate_der(&self.ca_pem)?, certificates)
     }
 
-    fn client_certificates(&self, user: &str, groups: &[&str]) -> Result<Arc<Renewed>, Error> {
+    fn client_certificates(&self, user: &str, groups: &[&str]) -> Result<Arc<RenewingCertificate>, Error> {
         let (pki, user) = (self.clone(), user.to_owned());
         let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
         let sign = move |now: Timestamp| {
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
             pki.sign_client(&user, &groups, now)
         };
-        let first = Issued::parse(&sign(clock::now())?)?;
-        Ok(Arc::new(Renewed::new(first, sign)))
+        let initial = IssuedCertificate::parse(&sign(clock::now())?)?;
+        Ok(Arc::new(RenewingCertificate::new(initial, sign)))
     }
 
     /// Builds the TLS configuration of a joined node agent, which requires a client certificate
     /// from any CA in `ca_pem`.
     ///
     /// # Errors
-    /// When `ca_pem` is no certificate.
+    ///
+    /// Returns [`Error::Invalid`] if `ca_pem` is malformed or contains no certificate.
     pub fn agent_config_with(ca_pem: &str, certificates: Arc<dyn ResolvesServerCert>) -> Result<rustls::ServerConfig, Error> {
         tls::server(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
     }
 
-    /// Distinguishes sets of names, and certificates of an earlier CA.
+    /// Hashes the CA and `names`, so that a change to either selects a different certificate file.
     fn fingerprint(&self, names: &[String]) -> String {
         let mut hash = Sha256::new();
         hash.update(self.ca_pem.as_bytes());

@@ -1,7 +1,7 @@
-//! A certificate in use, for either end of TLS: each handshake looks at the clock, and gets a new one when the old one is about to end.
+//! A rustls certificate resolver, for servers and clients, that renews its certificate on demand.
 //!
-//! In: how one is issued, the time of a handshake. Out: the certificate of that time. Open connections go on. Never: a file; a handshake
-//! that waits for a disk.
+//! Each handshake checks the clock. Renewal happens in memory, so handshakes never wait for the
+//! disk, and open connections are unaffected.
 
 use std::{
     fmt,
@@ -16,72 +16,72 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{Error, certificate_der, error::invalid, issue::Period, key_der, tls};
+use super::{Error, certificate_der, error::invalid, issue::ValidityPeriod, key_der, tls};
 use crate::clock;
 
 /// A certificate with its key, ready for use.
-pub(super) struct Issued {
+pub(super) struct IssuedCertificate {
     key: Arc<CertifiedKey>,
-    period: Period,
+    period: ValidityPeriod,
 }
 
-impl Issued {
-    /// From PEM.
+impl IssuedCertificate {
+    /// Parses a PEM certificate and key.
     pub(super) fn parse((certificate, key): &(String, String)) -> Result<Self, Error> {
         let der = certificate_der(certificate)?;
-        let period = Period::of(&der)?;
+        let period = ValidityPeriod::from_certificate(&der)?;
         let key = CertifiedKey::from_der(vec![der], key_der(key)?, &tls::provider()).map_err(invalid("certificate and key"))?;
-        Ok(Issued { key: Arc::new(key), period })
+        Ok(IssuedCertificate { key: Arc::new(key), period })
     }
 
-    pub(super) fn is_due(&self, now: Timestamp) -> bool {
-        self.period.is_due(now)
+    pub(super) fn needs_renewal(&self, now: Timestamp) -> bool {
+        self.period.needs_renewal(now)
     }
 }
 
-/// Answers with certificate and key as PEM.
+/// Issues a certificate and returns it and its key as PEM.
 type Sign = dyn Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync;
 
-/// The certificate of the moment.
-pub(super) struct Renewed {
-    current: Mutex<Issued>,
+/// Holds the current certificate and reissues it before it expires.
+pub(super) struct RenewingCertificate {
+    current: Mutex<IssuedCertificate>,
     sign: Box<Sign>,
 }
 
-impl Renewed {
-    pub(super) fn new(first: Issued, sign: impl Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync + 'static) -> Self {
-        Renewed { current: Mutex::new(first), sign: Box::new(sign) }
+impl RenewingCertificate {
+    pub(super) fn new(initial: IssuedCertificate, sign: impl Fn(Timestamp) -> Result<(String, String), Error> + Send + Sync + 'static) -> Self {
+        RenewingCertificate { current: Mutex::new(initial), sign: Box::new(sign) }
     }
 
-    /// For a handshake at that time.
-    pub(super) fn at(&self, now: Timestamp) -> Arc<CertifiedKey> {
+    /// Returns the certificate for a handshake at `now`, renewing it if necessary.
+    pub(super) fn valid_at(&self, now: Timestamp) -> Arc<CertifiedKey> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if current.is_due(now) {
-            match (self.sign)(now).and_then(|texts| Issued::parse(&texts)) {
+        if current.needs_renewal(now) {
+            match (self.sign)(now).and_then(|pems| IssuedCertificate::parse(&pems)) {
                 Ok(next) => *current = next,
-                // The old one may still do.
-                Err(error) => tracing::error!(%error, "a certificate was not renewed"),
+                // Keep the old certificate, which may still be valid.
+                Err(error) => tracing::error!(%error, "failed to renew a certificate"),
             }
         }
         current.key.clone()
     }
 }
 
-impl fmt::Debug for Renewed {
+impl fmt::Debug for RenewingCertificate {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_struct("Renewed").finish_non_exhaustive()
+        formatter.debug_struct("RenewingCertificate").finish_non_exhaustive()
     }
 }
 
-impl ResolvesServerCert for Renewed {
+impl ResolvesServerCert for RenewingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.at(clock::now()))
+        Some(self.valid_at(clock::now()))
     }
 }
 
-impl ResolvesClientCert for Renewed {
+impl ResolvesClientCert for RenewingCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.at(clock::now()))
+        Some(self.valid_at(clock::now()))
     }
 
     fn has_certs(&self) -> bool {

@@ -1,7 +1,7 @@
-//! Certificates for keys of others: what a CertificateSigningRequest asked for and somebody approved.
+//! Signs approved CertificateSigningRequests.
 //!
-//! In: a parsed request, usages, a validity. Out: a certificate with the request's subject, alternative names and key. Never: an
-//! authority's certificate; a usage that was not asked for; a private key.
+//! The certificate has the request's subject, alternative names, key and usages. It is never a CA
+//! certificate.
 
 use std::time::Duration;
 
@@ -14,38 +14,44 @@ use rcgen::{
 use super::{Error, Pki, certificate_der, error::invalid, pem, subject};
 use crate::{clock, identity::NODES_GROUP};
 
-/// How far back a certificate begins, so that clocks may differ a little (upstream's).
+/// Seconds by which certificates are backdated to tolerate clock skew, as upstream.
 const BACKDATE_SECONDS: i64 = 300;
-/// The same for a node's usual ones: a clock that is set back by hours would cut it off.
+/// The backdating of node certificates with the default lifetime, so that setting the clock back by
+/// hours does not lock a node out.
 const NODE_BACKDATE_SECONDS: i64 = 24 * 3600;
-/// Longest and usual validity of what the API issues, in seconds: a year (upstream's).
-pub const ISSUED_SECONDS: i64 = 365 * 24 * 3600;
+/// Default and maximum lifetime of certificates issued through the API, in seconds: one year, as
+/// upstream.
+pub const MAX_CERTIFICATE_SECONDS: i64 = 365 * 24 * 3600;
 
 impl Pki {
-    /// The certificate (PEM) for a request that was approved. `seconds`: as asked for; a year is the most.
+    /// Signs an approved request and returns the certificate as PEM. `seconds` is the requested
+    /// lifetime, capped at one year.
     ///
     /// # Errors
-    /// What of the request cannot be put into a certificate.
+    ///
+    /// Returns [`Error::Rejected`] for an unsupported usage or type of alternative name, and
+    /// [`Error::Invalid`] for a malformed key or name.
     pub fn sign_request(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, Error> {
-        let params = parameters(request, usages, seconds, clock::now())?;
+        let params = build_params(request, usages, seconds, clock::now())?;
         let key = SubjectPublicKeyInfo::from_der(&request.public_key).map_err(invalid("public key"))?;
         let signed = params.signed_by(&key, &self.issuer()?).map_err(invalid("certificate"))?;
-        let authority = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
-        let named = subject::replace_with(&certificate_der(&signed.pem())?, &request.subject, &authority)?;
-        Ok(pem("CERTIFICATE", &named))
+        let ca_key = KeyPair::from_pem(&self.ca_key_pem).map_err(invalid("the CA's private key"))?;
+        let der = subject::replace_with(&certificate_der(&signed.pem())?, &request.subject, &ca_key)?;
+        Ok(pem("CERTIFICATE", &der))
     }
 }
 
-fn parameters(request: &Request, usages: &[String], seconds: Option<i64>, now: Timestamp) -> Result<CertificateParams, Error> {
-    if request.names.other {
-        return Err(Error::Refused("alternative names other than DNS names and IP addresses are not issued".into()));
+fn build_params(request: &Request, usages: &[String], seconds: Option<i64>, now: Timestamp) -> Result<CertificateParams, Error> {
+    if request.names.has_other_sans {
+        return Err(Error::Rejected("alternative names other than DNS names and IP addresses are not supported".into()));
     }
     let mut params = CertificateParams::default();
     let instant = |second: i64| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(second.max(0).unsigned_abs());
-    // Not one of a few hours: renewals go by the share of its time that is over.
-    let of_node = seconds.is_none() && request.names.groups.iter().any(|group| group == NODES_GROUP);
-    params.not_before = instant(now.as_second() - if of_node { NODE_BACKDATE_SECONDS } else { BACKDATE_SECONDS });
-    params.not_after = instant(now.as_second() + seconds.unwrap_or(ISSUED_SECONDS).min(ISSUED_SECONDS));
+    // Certificates with an explicit lifetime may be short, and renewal is based on the elapsed
+    // fraction, so they get little backdating.
+    let is_default_node_cert = seconds.is_none() && request.names.groups.iter().any(|group| group == NODES_GROUP);
+    params.not_before = instant(now.as_second() - if is_default_node_cert { NODE_BACKDATE_SECONDS } else { BACKDATE_SECONDS });
+    params.not_after = instant(now.as_second() + seconds.unwrap_or(MAX_CERTIFICATE_SECONDS).min(MAX_CERTIFICATE_SECONDS));
     params.use_authority_key_identifier_extension = true;
     params.is_ca = IsCa::ExplicitNoCa;
     params.distinguished_name = DistinguishedName::new();
@@ -57,24 +63,24 @@ fn parameters(request: &Request, usages: &[String], seconds: Option<i64>, now: T
     params.subject_alt_names.extend(request.names.addresses.iter().map(|address| SanType::IpAddress(*address)));
     for usage in usages {
         match usage.as_str() {
-            "signing" | "digital signature" => add(&mut params.key_usages, KeyUsagePurpose::DigitalSignature),
-            "content commitment" => add(&mut params.key_usages, KeyUsagePurpose::ContentCommitment),
-            "key encipherment" => add(&mut params.key_usages, KeyUsagePurpose::KeyEncipherment),
-            "key agreement" => add(&mut params.key_usages, KeyUsagePurpose::KeyAgreement),
-            "data encipherment" => add(&mut params.key_usages, KeyUsagePurpose::DataEncipherment),
-            "server auth" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::ServerAuth),
-            "client auth" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::ClientAuth),
-            "code signing" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::CodeSigning),
-            "email protection" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::EmailProtection),
-            "timestamping" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::TimeStamping),
-            "ocsp signing" => add(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::OcspSigning),
-            other => return Err(Error::Refused(format!("the usage {other:?} is not issued"))),
+            "signing" | "digital signature" => push_unique(&mut params.key_usages, KeyUsagePurpose::DigitalSignature),
+            "content commitment" => push_unique(&mut params.key_usages, KeyUsagePurpose::ContentCommitment),
+            "key encipherment" => push_unique(&mut params.key_usages, KeyUsagePurpose::KeyEncipherment),
+            "key agreement" => push_unique(&mut params.key_usages, KeyUsagePurpose::KeyAgreement),
+            "data encipherment" => push_unique(&mut params.key_usages, KeyUsagePurpose::DataEncipherment),
+            "server auth" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::ServerAuth),
+            "client auth" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::ClientAuth),
+            "code signing" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::CodeSigning),
+            "email protection" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::EmailProtection),
+            "timestamping" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::TimeStamping),
+            "ocsp signing" => push_unique(&mut params.extended_key_usages, ExtendedKeyUsagePurpose::OcspSigning),
+            other => return Err(Error::Rejected(format!("unsupported usage {other:?}"))),
         }
     }
     Ok(params)
 }
 
-fn add<T: PartialEq>(list: &mut Vec<T>, usage: T) {
+fn push_unique<T: PartialEq>(list: &mut Vec<T>, usage: T) {
     if !list.contains(&usage) {
         list.push(usage);
     }
@@ -89,15 +95,15 @@ mod tests {
     use crate::authn;
 
     #[test]
-    fn what_is_signed_is_what_was_asked_for() {
+    fn certificate_matches_request() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(dir.path()).unwrap();
         let key = KeyPair::generate().unwrap();
-        let mut wanted = CertificateParams::new(vec!["n1".into(), "10.0.0.7".into()]).unwrap();
-        wanted.distinguished_name = DistinguishedName::new();
-        wanted.distinguished_name.push(DnType::OrganizationName, "system:nodes");
-        wanted.distinguished_name.push(DnType::CommonName, "system:node:n1");
-        let request = Request::parse(&wanted.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
+        let mut params = CertificateParams::new(vec!["n1".into(), "10.0.0.7".into()]).unwrap();
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
+        params.distinguished_name.push(DnType::CommonName, "system:node:n1");
+        let request = Request::parse(&params.serialize_request(&key).unwrap().pem().unwrap()).unwrap();
         let usages = ["digital signature".to_owned(), "server auth".to_owned()];
         let text = pki.sign_request(&request, &usages, Some(3600)).unwrap();
         let der = certificate_der(&text).unwrap();
@@ -110,11 +116,11 @@ mod tests {
         assert_eq!(names.value.general_names.len(), 2);
         let extended = parsed.extended_key_usage().unwrap().unwrap().value;
         assert!(extended.server_auth && !extended.client_auth && !parsed.is_ca());
-        let authority = certificate_der(&pki.ca_pem).unwrap();
-        let (_, authority) = X509Certificate::from_der(&authority).unwrap();
-        parsed.verify_signature(Some(authority.public_key())).unwrap();
+        let ca = certificate_der(&pki.ca_pem).unwrap();
+        let (_, ca) = X509Certificate::from_der(&ca).unwrap();
+        parsed.verify_signature(Some(ca.public_key())).unwrap();
         let now = clock::now();
-        assert_eq!(now.as_second() - parameters(&request, &usages, None, now).unwrap().not_before.unix_timestamp(), 24 * 3600);
+        assert_eq!(now.as_second() - build_params(&request, &usages, None, now).unwrap().not_before.unix_timestamp(), 24 * 3600);
         assert!(pki.sign_request(&request, &["cert sign".to_owned()], None).is_err());
     }
 }

@@ -1,7 +1,8 @@
-//! One authority for several servers: CA and token key lie in the store that they share, and every server keeps a copy in its files.
+//! Shares one CA and token key among the servers that use the same store.
 //!
-//! In: a data directory, a store. Out: the directory, holding what the store holds. Never: an authority of another store replaced; half an
-//! authority written. Who can read the store could read every Secret anyway (ADR 0021).
+//! They are written to the store in one transaction, and each server keeps a copy on disk. A
+//! different local CA is never overwritten. Anyone who can read the store can already read every
+//! Secret (ADR 0021).
 
 use std::path::Path;
 
@@ -10,19 +11,22 @@ use piecework_store::{Error as StoreError, Expect, Op, Store, Transaction};
 use super::{CA_NAME, Error, Pki, TokenKey, files, issue};
 use crate::clock;
 
-/// Where the store keeps the authority: the file names below `pki`, the certificate last.
+/// The shared files in `pki`. The certificate must be written last.
 const FILES: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
-/// No API group is called so: the API never shows these keys.
+/// No API group has this name, so these keys are never served.
 const PREFIX: &str = "/pki/";
 
 impl Pki {
-    /// As `open`, with the authority of everybody who uses `store`. The first server gives its own.
+    /// Like [`Pki::open`], but uses the CA shared through `store`. The first server publishes its
+    /// own.
     ///
     /// # Errors
-    /// One line, also when `dir` holds the authority of another store.
+    ///
+    /// Returns [`Error::Directory`] if `dir` holds a different CA or the stored one is incomplete,
+    /// [`Error::Store`] if the store fails, and any error of [`Pki::open`].
     pub async fn open_shared(dir: &Path, store: &dyn Store) -> Result<Self, Error> {
         let directory = dir.join("pki");
-        let own = files::read(&directory.join("ca.crt"))?;
+        let local_ca = files::read(&directory.join("ca.crt"))?;
         loop {
             let page = store.list(PREFIX, None, 0, None).await?;
             let text = |name: &str| {
@@ -30,16 +34,16 @@ impl Pki {
                 entry.map(|entry| String::from_utf8_lossy(&entry.value).into_owned())
             };
             if let Some(certificate) = text("ca.crt") {
-                if own.as_ref().is_some_and(|own| *own != certificate) {
+                if local_ca.as_ref().is_some_and(|local_ca| *local_ca != certificate) {
                     return Err(Error::Directory(format!(
-                        "{} holds another CA than the store; to join the store's servers remove that directory",
+                        "the CA in {} differs from the one in the store; remove that directory to join the servers that use this store",
                         directory.display()
                     )));
                 }
-                files::private_directory(&directory)?;
+                files::create_private_directory(&directory)?;
                 for name in FILES {
-                    let text = text(name).ok_or_else(|| Error::Directory(format!("the authority in the store lacks {name}")))?;
-                    // The disk may be full.
+                    let text = text(name).ok_or_else(|| Error::Directory(format!("the CA in the store is missing {name}")))?;
+                    // Skip unchanged files, because the disk may be full.
                     if files::read(&directory.join(name))?.as_ref() != Some(&text) {
                         files::write_private(&directory.join(name), &text)?;
                     }
@@ -51,9 +55,10 @@ impl Pki {
                 expect: Expect::Absent,
                 value: text.into(),
             };
-            let ops = FILES.into_iter().zip(proposal(dir)?).map(put).collect();
+            let ops = FILES.into_iter().zip(propose_files(dir)?).map(put).collect();
             match store.commit(Transaction { ops, relaxed: false }).await {
-                // In the case of a conflict another server was first: its authority is everybody's.
+                // On a conflict another server published its CA first. The next iteration adopts
+                // it.
                 Ok(_) | Err(StoreError::Conflict { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -61,11 +66,12 @@ impl Pki {
     }
 }
 
-/// The texts of `FILES` that this server offers. New ones are not written: if another server's won, they would keep this one out.
-fn proposal(dir: &Path) -> Result<Vec<String>, Error> {
+/// Returns the contents of `FILES` that this server would publish. A new CA is not saved to disk,
+/// because it would lock this server out if another one wins the race.
+fn propose_files(dir: &Path) -> Result<Vec<String>, Error> {
     let path = |name| dir.join("pki").join(name);
     if files::read(&path("ca.key"))?.is_none() && files::read(&path("ca.crt"))?.is_none() {
-        let (certificate, key) = issue::authority(CA_NAME, clock::now())?;
+        let (certificate, key) = issue::generate_ca(CA_NAME, clock::now())?;
         return Ok(vec![key, TokenKey::generate()?, certificate]);
     }
     Pki::open(dir)?.token_key()?;
@@ -80,20 +86,20 @@ mod tests {
     use piecework_store::{EmbeddedOptions, EmbeddedStore};
 
     #[tokio::test]
-    async fn servers_of_one_store_have_one_authority() {
+    async fn servers_sharing_a_store_share_a_ca() {
         let directory = tempfile::tempdir().unwrap();
-        let place = |name: &str| directory.path().join(name);
-        let store = EmbeddedStore::open(&place("store"), EmbeddedOptions::default()).unwrap();
-        // As far as a server comes that is killed before its commit.
-        proposal(&place("second")).unwrap();
-        let first = Pki::open_shared(&place("first"), &*store).await.unwrap();
-        let second = Pki::open_shared(&place("second"), &*store).await.unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let store = EmbeddedStore::open(&path("store"), EmbeddedOptions::default()).unwrap();
+        // Simulates a server that is killed before it commits.
+        propose_files(&path("second")).unwrap();
+        let first = Pki::open_shared(&path("first"), &*store).await.unwrap();
+        let second = Pki::open_shared(&path("second"), &*store).await.unwrap();
         assert_eq!(first.ca_pem, second.ca_pem);
         assert_eq!(first.token_key().unwrap().id(), second.token_key().unwrap().id());
-        let again = Pki::open_shared(&place("first"), &*store).await.unwrap();
-        assert_eq!(again.ca_pem, first.ca_pem);
-        Pki::open(&place("other")).unwrap();
-        let refused = Pki::open_shared(&place("other"), &*store).await.map(drop).unwrap_err().to_string();
-        assert!(refused.contains("another CA") && !refused.contains('\n'), "{refused}");
+        let reopened = Pki::open_shared(&path("first"), &*store).await.unwrap();
+        assert_eq!(reopened.ca_pem, first.ca_pem);
+        Pki::open(&path("other")).unwrap();
+        let error = Pki::open_shared(&path("other"), &*store).await.map(drop).unwrap_err().to_string();
+        assert!(error.contains("differs from the one in the store") && !error.contains('\n'), "{error}");
     }
 }

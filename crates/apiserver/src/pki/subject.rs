@@ -29,7 +29,7 @@ const SUBJECT_INDEX: usize = 5;
 /// Signs `certificate` (DER) again with one `O` per group and `CN=user` as its subject.
 pub(super) fn replace(certificate: &[u8], user: &str, groups: &[&str], key: &KeyPair) -> Result<Vec<u8>, Error> {
     if groups.len() > MAX_GROUPS {
-        return Err(Error::Refused(format!("a client certificate holds at most {MAX_GROUPS} groups")));
+        return Err(Error::Rejected(format!("a client certificate holds at most {MAX_GROUPS} groups")));
     }
     let subject = encode_subject(user, groups).map_err(invalid("certificate subject"))?;
     replace_with(certificate, &subject, key)

@@ -1,4 +1,4 @@
-//! Files, renewal, what certificates say.
+//! Tests of PKI files, renewal and certificate contents.
 
 #![allow(clippy::unwrap_used)]
 
@@ -11,12 +11,12 @@ use super::*;
 use crate::authn;
 
 #[test]
-fn created_once_private_and_reused() {
+fn creates_private_files_once_and_reuses_them() {
     let dir = tempfile::tempdir().unwrap();
     let first = Pki::open(dir.path()).unwrap();
     first.server_config(&["example.internal".into()]).unwrap();
-    let again = Pki::open(dir.path()).unwrap();
-    assert_eq!(first.ca_pem, again.ca_pem);
+    let reopened = Pki::open(dir.path()).unwrap();
+    assert_eq!(first.ca_pem, reopened.ca_pem);
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let pki = dir.path().join("pki");
     assert_eq!(mode(&pki), 0o700);
@@ -34,14 +34,14 @@ fn created_once_private_and_reused() {
     for (name, _) in &before {
         assert_eq!(mode(&pki.join(name)), 0o600, "{name}");
     }
-    again.server_config(&["example.internal".into()]).unwrap();
+    reopened.server_config(&["example.internal".into()]).unwrap();
     assert_eq!(before, listing(), "the certificate is reused");
-    again.server_config(&["other.internal".into()]).unwrap();
+    reopened.server_config(&["other.internal".into()]).unwrap();
     assert_eq!(listing().len(), 6);
 }
 
 #[test]
-fn a_damaged_server_certificate_is_made_anew() {
+fn regenerates_damaged_server_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     pki.server_config(&[]).unwrap();
@@ -56,7 +56,7 @@ fn a_damaged_server_certificate_is_made_anew() {
 }
 
 #[test]
-fn a_missing_ca_key_is_named() {
+fn reports_missing_ca_key() {
     let dir = tempfile::tempdir().unwrap();
     Pki::open(dir.path()).unwrap();
     std::fs::remove_file(dir.path().join("pki/ca.key")).unwrap();
@@ -65,28 +65,28 @@ fn a_missing_ca_key_is_named() {
 }
 
 #[test]
-fn the_subject_is_the_identity() {
+fn subject_encodes_identity() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.client_certificate("system:node:n1", &["system:nodes", "x"]).unwrap();
     let identity = authn::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
     assert_eq!(identity.user, "system:node:n1");
     assert_eq!(identity.groups, ["system:nodes", "x"]);
-    let many: Vec<String> = (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
-    let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    let long = "x".repeat(300);
-    let (certificate, _) = pki.client_certificate(&long, &many).unwrap();
+    let groups: Vec<String> = (0..subject::MAX_GROUPS).map(|number| format!("team-{number}-ü")).collect();
+    let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
+    let long_name = "x".repeat(300);
+    let (certificate, _) = pki.client_certificate(&long_name, &groups).unwrap();
     let der = certificate_der(&certificate).unwrap();
     let identity = authn::from_certificate(&der).unwrap();
-    assert_eq!((identity.user.as_str(), identity.groups.len()), (long.as_str(), many.len()));
-    assert_eq!(identity.groups, many);
-    // The CA still vouches for it.
+    assert_eq!((identity.user.as_str(), identity.groups.len()), (long_name.as_str(), groups.len()));
+    assert_eq!(identity.groups, groups);
+    // The CA's signature is still valid.
     let (_, parsed) = x509_parser::prelude::X509Certificate::from_der(&der).unwrap();
-    let authority = certificate_der(&pki.ca_pem).unwrap();
-    let (_, authority) = x509_parser::prelude::X509Certificate::from_der(&authority).unwrap();
+    let ca = certificate_der(&pki.ca_pem).unwrap();
+    let (_, ca) = x509_parser::prelude::X509Certificate::from_der(&ca).unwrap();
     let key = ring::signature::UnparsedPublicKey::new(
         &ring::signature::ECDSA_P256_SHA256_ASN1,
-        authority.public_key().subject_public_key.data.as_ref(),
+        ca.public_key().subject_public_key.data.as_ref(),
     );
     key.verify(parsed.tbs_certificate.as_ref(), parsed.signature_value.data.as_ref()).unwrap();
     assert!(pki.client_certificate("u", &vec!["g"; subject::MAX_GROUPS + 1]).is_err());
@@ -109,57 +109,57 @@ fn certificates_are_renewed_in_time() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let (certificate, _) = pki.client_certificate("u", &[]).unwrap();
-    let period = issue::Period::of(&certificate_der(&certificate).unwrap()).unwrap();
-    // Before its time: it was issued by a clock that was ahead.
+    let period = issue::ValidityPeriod::from_certificate(&certificate_der(&certificate).unwrap()).unwrap();
+    // Negative offsets model a certificate issued while the clock was ahead.
     for (after, due) in [(0, false), (300, false), (340, true), (400, true), (-1, false), (-3, true), (-400, true)] {
-        assert_eq!(period.is_due(days(after)), due, "after {after} days");
+        assert_eq!(period.needs_renewal(days_from_now(after)), due, "after {after} days");
     }
 }
 
-/// From now on.
-fn days(number: i64) -> Timestamp {
+/// Returns the time `number` days from now.
+fn days_from_now(number: i64) -> Timestamp {
     clock::now() + jiff::SignedDuration::from_hours(24 * number)
 }
 
-/// Days after the start, in this order, and whether something is new then: a year passes, and a clock that was ahead is set right.
-const LIFE: [(i64, bool); 6] = [(0, false), (300, false), (340, true), (400, false), (0, true), (1, false)];
+/// (days after the start, renewal expected): a year passes, then the clock is set back.
+const TIMELINE: [(i64, bool); 6] = [(0, false), (300, false), (340, true), (400, false), (0, true), (1, false)];
 
 #[test]
-fn every_handshake_has_a_certificate_that_is_good() {
+fn handshakes_always_get_a_valid_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     for certificates in [pki.server_certificates(&[]).unwrap(), pki.client_certificates("u", &["g"]).unwrap()] {
-        let mut before = certificates.at(days(0));
-        for (after, renewed) in LIFE {
-            let current = certificates.at(days(after));
+        let mut before = certificates.valid_at(days_from_now(0));
+        for (after, renewed) in TIMELINE {
+            let current = certificates.valid_at(days_from_now(after));
             assert_eq!(!Arc::ptr_eq(&before, &current), renewed, "after {after} days");
-            assert!(!issue::Period::of(&current.cert[0]).unwrap().is_due(days(after)), "after {after} days");
+            assert!(!issue::ValidityPeriod::from_certificate(&current.cert[0]).unwrap().needs_renewal(days_from_now(after)), "after {after} days");
             before = current;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_file_of_the_administrator_stays_good() {
+async fn renews_admin_kubeconfig() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("kubeconfig");
     let pki = Pki::open(dir.path()).unwrap();
     let mut file = KubeconfigFile::new(pki, path.clone(), "127.0.0.1:6443".into(), ("admin", &["system:masters"]));
-    assert!(file.renew(days(0)).unwrap());
+    assert!(file.renew(days_from_now(0)).unwrap());
     let mut before = std::fs::read_to_string(&path).unwrap();
-    for (after, renewed) in LIFE {
-        let clock: clock::Clock = Arc::new(move || days(after));
-        assert!(tokio::time::timeout(2 * kubeconfig::LOOK_AGAIN, file.keep(&clock)).await.is_err(), "it never ends");
+    for (after, renewed) in TIMELINE {
+        let clock: clock::Clock = Arc::new(move || days_from_now(after));
+        assert!(tokio::time::timeout(2 * kubeconfig::RENEWAL_CHECK_INTERVAL, file.run_renewal(&clock)).await.is_err(), "renewal loop exited");
         let current = std::fs::read_to_string(&path).unwrap();
         assert_eq!(before != current, renewed, "after {after} days");
-        let others = |text: &str| text.lines().filter(|line| !line.contains("client-")).map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(others(&before), others(&current));
+        let without_credentials = |text: &str| text.lines().filter(|line| !line.contains("client-")).map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(without_credentials(&before), without_credentials(&current));
         before = current;
     }
 }
 
 #[test]
-fn a_kubeconfig_is_yaml_with_all_parts() {
+fn kubeconfig_is_complete_yaml() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::open(dir.path()).unwrap();
     let text = pki.kubeconfig("127.0.0.1:6443", "admin", &["system:masters"]).unwrap();
@@ -174,7 +174,7 @@ fn a_kubeconfig_is_yaml_with_all_parts() {
 fn the_signing_ca_is_found_in_a_bundle_and_keys_are_not_published() {
     let dir = tempfile::tempdir().unwrap();
     let own = Pki::open(dir.path()).unwrap();
-    let (other, _) = issue::authority("other", clock::now()).unwrap();
+    let (other, _) = issue::generate_ca("other", clock::now()).unwrap();
     let reopen = |bundle: String| {
         std::fs::write(dir.path().join("pki/ca.crt"), bundle).unwrap();
         Pki::open(dir.path()).map(|pki| pki.ca_pem)

@@ -1,7 +1,5 @@
-//! TLS configurations.
-//!
-//! In: the authority, where certificates come from. Out: rustls configurations with the ring provider given explicitly. Never: the
-//! process-wide default provider.
+//! Builds rustls configurations. They use the ring provider explicitly rather than the process-wide
+//! default.
 
 use std::sync::Arc;
 

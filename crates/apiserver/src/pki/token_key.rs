@@ -28,14 +28,14 @@ struct Inner {
 }
 
 impl TokenKey {
-    /// A new private key as PEM (PKCS #8).
+    /// Generates a private key as PKCS #8 PEM.
     pub(super) fn generate() -> Result<String, Error> {
-        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid("key of tokens"))?;
+        let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(invalid("token signing key"))?;
         Ok(pair.serialize_pem())
     }
 
     pub(super) fn from_pem(pem: &str) -> Result<Self, Error> {
-        let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(invalid("key of tokens"))?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(pem.as_bytes()).map_err(invalid("token signing key"))?;
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ECDSA_P256_SHA256).map_err(invalid("not a P-256 key"))?;
         let encoding_key = EncodingKey::from_ec_der(key.secret_pkcs8_der());
         let public_key = pair.public_key_raw().to_vec();
@@ -43,7 +43,7 @@ impl TokenKey {
         Ok(TokenKey(Arc::new(Inner { encoding_key, public_key, id })))
     }
 
-    /// Names the key in tokens and in the published set of keys.
+    /// Returns the key ID used in tokens and in the published key set.
     pub(crate) fn id(&self) -> &str {
         &self.0.id
     }
@@ -57,9 +57,9 @@ impl TokenKey {
         DecodingKey::from_ec_der(&self.0.public_key)
     }
 
-    /// The public half (RFC 7517).
+    /// Returns the public key as a JWK (RFC 7517).
     pub(crate) fn jwk(&self) -> Value {
-        // An uncompressed point: one byte of form, then both coordinates.
+        // An uncompressed point is a format byte followed by both coordinates.
         let point = &self.0.public_key[1..];
         let (x, y) = point.split_at(COORDINATE_BYTES);
         json!({

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use piecework_api::{
     defaults,
     kinds::Kind,
-    managed_fields::{self, Applied, Author},
+    managed_fields::{self, ApplyResult, Author},
     meta, names,
     status::Status,
     strategy::{self, warnings},
@@ -19,87 +19,89 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};
 use crate::{
     admission::{self, NamespaceDefaults, Review, namespace_lifecycle, quota},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     identity::Identity,
     storage::{
-        cache::Decoded,
+        cache::DecodedObject,
         capacity::{self, Growth},
         keys,
     },
 };
 
-/// Tries to find a free generated name (spec/api.md 6.1).
-pub const MAX_GENERATED_NAME_TRIES: usize = 8;
+/// Maximum attempts to generate an unused name (spec/api.md 6.1).
+pub const MAX_NAME_GENERATION_ATTEMPTS: usize = 8;
 
-/// Who owns the fields of a new object.
+/// The field manager of a new object.
 #[derive(Clone, Copy)]
-pub(crate) enum Owner<'a> {
-    /// Nobody: the server made it.
-    Nobody,
-    /// This manager, all that was in the request.
+pub(crate) enum FieldOwner<'a> {
+    /// The server created the object, so no fields are managed.
+    Unmanaged,
+    /// The manager owns every field in the request.
     Creator(&'a str),
-    /// This manager, what it applied.
-    Applier(&'a Applied, &'a str),
+    /// The manager owns the fields it applied.
+    Applier(&'a ApplyResult, &'a str),
 }
 
-/// An object that the server itself makes.
+/// Creates an object on behalf of the server itself.
 pub(crate) async fn insert(
     registry: &Registry,
-    by: &Identity,
+    caller: &Identity,
     kind: &'static Kind,
     namespace: Option<&str>,
     object: Value,
     dry_run: bool,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
-    insert_as(registry, by, kind, namespace, object, dry_run, Owner::Nobody).await
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    insert_as(registry, caller, kind, namespace, object, dry_run, FieldOwner::Unmanaged).await
 }
 
-/// Everything after decoding: names, defaults, strategy, validation, one transaction. Out: the object with its resourceVersion, and
-/// warnings.
+/// Names, defaults, admits, validates and stores a decoded object. Returns the stored object and
+/// any warnings.
 pub(crate) async fn insert_as(
     registry: &Registry,
-    by: &Identity,
+    caller: &Identity,
     kind: &'static Kind,
     namespace: Option<&str>,
     mut object: Value,
     dry_run: bool,
-    owner: Owner<'_>,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
+    owner: FieldOwner<'_>,
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     if meta::resource_version(&object).parse().is_ok_and(|version: u64| version > 0) {
         return Err(Status::failure(500, "", "resourceVersion should not be set on objects to be created").into());
     }
-    // Before defaults and admission multiply its parts; what they add, validation counts.
-    if let Some(excess) = validation::excess(kind, &object, None) {
+    // Check size limits before defaulting and admission expand the object. Validation checks them
+    // again afterwards.
+    if let Some(excess) = validation::check_list_limits(kind, &object, None) {
         return Err(Status::invalid(kind, meta::name(&object), vec![excess]).into());
     }
     reset_metadata(registry, kind, namespace, &mut object)?;
-    let repeated = warnings::repeated_owners(&meta::unite_owner_references(&mut object));
-    let open = match namespace.filter(|_| kind.namespaced()) {
-        Some(namespace) => Some(namespace_lifecycle::accepts_new(&registry.storage, kind, meta::name(&object), namespace).await?),
+    let owner_warnings = warnings::duplicate_owners(&meta::dedup_owner_references(&mut object));
+    let namespace_guard = match namespace.filter(|_| kind.namespaced()) {
+        Some(namespace) => Some(namespace_lifecycle::check_active(&registry.storage, kind, meta::name(&object), namespace).await?),
         None => None,
     };
     let base = object["metadata"]["generateName"].as_str().unwrap_or("").to_owned();
     let generate = meta::name(&object).is_empty() && !base.is_empty();
-    let tries = if generate { MAX_GENERATED_NAME_TRIES } else { 1 };
+    let max_attempts = if generate { MAX_NAME_GENERATION_ATTEMPTS } else { 1 };
     let mut name = meta::name(&object).to_owned();
-    let (mut names_taken, mut turns_lost) = (0, 0);
-    while names_taken < tries {
-        let turn = admission::turn(&registry.admission, kind, &object, None).await?;
-        // Only a name that is made up and what a turn is for may need another try.
-        let mut candidate = if generate || turn.is_some() { object.clone() } else { std::mem::take(&mut object) };
+    let (mut name_conflicts, mut allocation_conflicts) = (0, 0);
+    while name_conflicts < max_attempts {
+        let allocation = admission::lock_allocations(&registry.admission, kind, &object, None).await?;
+        // Only generated names and allocations can need a retry, so skip the clone otherwise.
+        let mut candidate = if generate || allocation.is_some() { object.clone() } else { std::mem::take(&mut object) };
         if generate {
             name = names::generate(&base, registry.identifiers.suffix());
             candidate["metadata"]["name"] = Value::from(name.clone());
         }
-        let asked = if generate { &base } else { &name };
-        let review = Review { admission: &registry.admission, by, kind, namespace, asked, old: None, dry_run };
+        let requested_name = if generate { &base } else { &name };
+        let review = Review { admission: &registry.admission, requester: caller, kind, namespace, display_name: requested_name, old: None, dry_run };
         defaults::apply(kind, &mut candidate);
-        // Before admission: what it fills in is nobody's, and everybody may apply it.
-        own(registry, kind, &mut candidate, owner);
-        admission::decide(&review, &mut candidate).await?;
+        // Record ownership before admission, so that fields added by admission have no owner and
+        // any manager may apply them.
+        record_ownership(registry, kind, &mut candidate, owner);
+        admission::mutate_early(&review, &mut candidate).await?;
         let mut warnings = prepare(registry, kind, &mut candidate);
-        warnings.extend(repeated.clone());
-        let defaults = admission::complete(&review, &mut candidate).await?;
+        warnings.extend(owner_warnings.clone());
+        let defaults = admission::mutate(&review, &mut candidate).await?;
         if let Some(namespace) = namespace
             && defaults == NamespaceDefaults::Missing
             && !dry_run
@@ -107,31 +109,31 @@ pub(crate) async fn insert_as(
             // Boxed because it creates objects through this function.
             Box::pin(bootstrap::add_default_objects(registry, namespace)).await?;
         }
-        valid(kind, &candidate)?;
+        validate(kind, &candidate)?;
         warnings.extend(admission::check(&review, &candidate).await?);
-        match store(registry, &review, candidate, turn.as_ref().map(|turn| &turn.op), open.clone()).await {
+        match store(registry, &review, candidate, allocation.as_ref().map(|allocation| &allocation.op), namespace_guard.clone()).await {
             Ok(stored) => return Ok((stored, warnings)),
-            Err(Lost::Failed(failure)) => return Err(failure),
-            Err(Lost::Name) => names_taken += 1,
-            Err(Lost::Turn) if turns_lost < MAX_WRITE_RETRIES => turns_lost += 1,
-            Err(Lost::Turn) => return Err(Status::object_modified(kind, &name).into()),
+            Err(InsertError::Failed(failure)) => return Err(failure),
+            Err(InsertError::NameConflict) => name_conflicts += 1,
+            Err(InsertError::AllocationConflict) if allocation_conflicts < MAX_WRITE_RETRIES => allocation_conflicts += 1,
+            Err(InsertError::AllocationConflict) => return Err(Status::object_modified(kind, &name).into()),
         }
     }
-    let refusal = if generate { Status::no_free_name(kind, &name) } else { Status::already_exists(kind, &name) };
-    Err(taken(registry, kind, namespace, &name, refusal).await)
+    let status = if generate { Status::generated_name_conflict(kind, &name) } else { Status::already_exists(kind, &name) };
+    Err(name_conflict_error(registry, kind, namespace, &name, status).await)
 }
 
-/// 409 for a name that is taken. Whoever creates an object anew has to know that the old one is only on its way out.
-async fn taken(registry: &Registry, kind: &Kind, namespace: Option<&str>, name: &str, mut status: Status) -> Failure {
-    let found = registry.storage.store.get(&keys::object(kind, namespace, name)).await.ok().and_then(|(entry, _)| entry);
-    if found.and_then(|entry| registry.storage.decoded.get(kind, &entry).ok()).is_some_and(|found| meta::deleting(&found.object)) {
+/// Returns the 409 error for a name in use, noting if the existing object is being deleted.
+async fn name_conflict_error(registry: &Registry, kind: &Kind, namespace: Option<&str>, name: &str, mut status: Status) -> ApiError {
+    let existing = registry.storage.store.get(&keys::object(kind, namespace, name)).await.ok().and_then(|(entry, _)| entry);
+    if existing.and_then(|entry| registry.storage.decoded.get(kind, &entry).ok()).is_some_and(|existing| meta::is_deleting(&existing.object)) {
         status.message = format!("object is being deleted: {}", status.message);
     }
     status.into()
 }
 
-/// Fields that only the server sets are dropped; uid and namespace are set.
-fn reset_metadata(registry: &Registry, kind: &Kind, namespace: Option<&str>, object: &mut Value) -> Outcome<()> {
+/// Clears server-owned metadata and sets the UID and namespace.
+fn reset_metadata(registry: &Registry, kind: &Kind, namespace: Option<&str>, object: &mut Value) -> ApiResult<()> {
     check_namespace(kind, namespace, object)?;
     let Some(fields) = object.as_object_mut() else { return Err(Status::bad_request("the body is not an object").into()) };
     let metadata = fields.get_or_insert_with("metadata", || Value::Object(Default::default()));
@@ -155,101 +157,104 @@ fn reset_metadata(registry: &Registry, kind: &Kind, namespace: Option<&str>, obj
     Ok(())
 }
 
-/// 400 for a name other than that of the URL.
-pub(crate) fn check_name(written: &str, on_url: &str) -> Outcome<()> {
-    if written == on_url {
+/// Fails with 400 if the body's name differs from the URL's.
+pub(crate) fn check_name(in_body: &str, in_url: &str) -> ApiResult<()> {
+    if in_body == in_url {
         return Ok(());
     }
-    Err(Status::bad_request(format!("the name of the object ({written}) does not match the name on the URL ({on_url})")).into())
+    Err(Status::bad_request(format!("the name of the object ({in_body}) does not match the name on the URL ({in_url})")).into())
 }
 
-/// The namespace of the body, if any, must be that of the URL. Many charts write one into objects that have none: there it means nothing.
-pub(crate) fn check_namespace(kind: &Kind, namespace: Option<&str>, object: &Value) -> Outcome<()> {
-    let written = meta::namespace(object);
-    let matches = written.is_empty() || !kind.namespaced() || Some(written) == namespace;
+/// Fails with 400 if the body's namespace differs from the URL's. It is ignored for cluster-scoped
+/// kinds, because many Helm charts set it anyway.
+pub(crate) fn check_namespace(kind: &Kind, namespace: Option<&str>, object: &Value) -> ApiResult<()> {
+    let in_body = meta::namespace(object);
+    let matches = in_body.is_empty() || !kind.namespaced() || Some(in_body) == namespace;
     if matches {
         return Ok(());
     }
     Err(Status::bad_request("the namespace of the provided object does not match the namespace sent on the request").into())
 }
 
-/// Makes an object that the server itself wrote ready to be stored, without admission.
-pub(crate) fn complete(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: &mut Value) -> Outcome<()> {
+/// Defaults and validates a server-generated object without running admission.
+pub(crate) fn prepare_internal(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: &mut Value) -> ApiResult<()> {
     reset_metadata(registry, kind, namespace, object)?;
     prepare(registry, kind, object);
-    valid(kind, object)
+    validate(kind, object)
 }
 
-fn own(registry: &Registry, kind: &Kind, object: &mut Value, owner: Owner<'_>) {
+fn record_ownership(registry: &Registry, kind: &Kind, object: &mut Value, owner: FieldOwner<'_>) {
     let time = registry.storage.time();
     let author = |manager| Author { manager, subresource: "", time: &time };
     match owner {
-        Owner::Nobody => {}
-        Owner::Creator(manager) => managed_fields::create(kind, object, &author(manager)),
-        Owner::Applier(applied, manager) => applied.clone().settle(object, None, &author(manager)),
+        FieldOwner::Unmanaged => {}
+        FieldOwner::Creator(manager) => managed_fields::create(kind, object, &author(manager)),
+        FieldOwner::Applier(applied, manager) => applied.clone().write_managed_fields(object, None, &author(manager)),
     }
 }
 
 fn prepare(registry: &Registry, kind: &Kind, object: &mut Value) -> Vec<String> {
     defaults::apply(kind, object);
     let warnings = strategy::prepare_create(kind, object, registry.storage.now());
-    // Once more, because labels that the strategy generates take part in defaults (spec/api.md 4.3).
+    // Default again, because some defaults depend on labels that the strategy generates
+    // (spec/api.md 4.3).
     defaults::apply(kind, object);
     warnings
 }
 
-fn valid(kind: &Kind, object: &Value) -> Outcome<()> {
+fn validate(kind: &Kind, object: &Value) -> ApiResult<()> {
     let errors = validation::create(kind, object);
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, meta::name(object), errors).into()) }
 }
 
-/// Why an object was not stored.
-enum Lost {
+/// The reason an object was not stored.
+enum InsertError {
     /// The name is taken.
-    Name,
-    /// Another server chose at the same time; `decide` anew.
-    Turn,
-    Failed(Failure),
+    NameConflict,
+    /// Another server allocated concurrently, so admission must run again.
+    AllocationConflict,
+    Failed(ApiError),
 }
 
-impl<E: Into<Failure>> From<E> for Lost {
+impl<E: Into<ApiError>> From<E> for InsertError {
     fn from(error: E) -> Self {
-        Lost::Failed(error.into())
+        InsertError::Failed(error.into())
     }
 }
 
-/// `open`: the condition that the namespace takes new objects.
+/// Commits the object. `namespace_guard` is the condition that the namespace still accepts new
+/// objects.
 async fn store(
     registry: &Registry,
     review: &Review<'_>,
     mut object: Value,
-    turn: Option<&Op>,
-    mut open: Option<Op>,
-) -> Result<Arc<Decoded>, Lost> {
-    let Review { by, kind, namespace, asked, dry_run, .. } = *review;
+    allocation: Option<&Op>,
+    mut namespace_guard: Option<Op>,
+) -> Result<Arc<DecodedObject>, InsertError> {
+    let Review { requester: caller, kind, namespace, display_name: requested_name, dry_run, .. } = *review;
     let key: Arc<str> = keys::object(kind, namespace, meta::name(&object)).into();
-    let value = keys::within_limit(keys::encode(&object), 0)?;
+    let value = keys::check_size(keys::encode(&object), 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
-        let change = quota::Change { kind, namespace, asked, old: None, new: Some(&object) };
+        let change = quota::Change { kind, namespace, requested_name, old: None, new: Some(&object) };
         let charge = quota::charge(&registry.admission, change).await?;
         if dry_run {
             let (existing, _) = registry.storage.store.get(&key).await?;
-            return if existing.is_some() { Err(Lost::Name) } else { Ok(Decoded::unstored(object)) };
+            return if existing.is_some() { Err(InsertError::NameConflict) } else { Ok(DecodedObject::unstored(object)) };
         }
-        capacity::check(&registry.storage, by, &key, Growth::NewObject)?;
+        capacity::check(&registry.storage, caller, &key, Growth::NewObject)?;
         let mut ops = vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
-        ops.extend(turn.into_iter().chain(&open).cloned());
-        let announced = registry.storage.decoded.announce(kind, &value, object);
-        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::relaxed(kind) }).await {
-            Ok(committed) => return Ok(announced.stored(&key, committed.revision)),
-            Err(StoreError::Conflict { key: other, .. }) if &*other == admission::TURN => return Err(Lost::Turn),
+        ops.extend(allocation.into_iter().chain(&namespace_guard).cloned());
+        let pending = registry.storage.decoded.begin_write(kind, &value, object);
+        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) }).await {
+            Ok(committed) => return Ok(pending.confirm(&key, committed.revision)),
+            Err(StoreError::Conflict { key: other, .. }) if &*other == admission::ALLOCATION_KEY => return Err(InsertError::AllocationConflict),
             Err(StoreError::Conflict { key: other, .. }) if other != key => {
-                object = announced.refused();
-                if let (Some(open), Some(namespace)) = (open.as_mut().filter(|open| *open.key() == other), namespace) {
-                    *open = namespace_lifecycle::accepts_new(&registry.storage, kind, meta::name(&object), namespace).await?;
+                object = pending.into_object();
+                if let (Some(namespace_guard), Some(namespace)) = (namespace_guard.as_mut().filter(|namespace_guard| *namespace_guard.key() == other), namespace) {
+                    *namespace_guard = namespace_lifecycle::check_active(&registry.storage, kind, meta::name(&object), namespace).await?;
                 }
             }
-            Err(StoreError::Conflict { .. }) => return Err(Lost::Name),
+            Err(StoreError::Conflict { .. }) => return Err(InsertError::NameConflict),
             Err(error) => return Err(error.into()),
         }
     }

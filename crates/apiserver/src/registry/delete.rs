@@ -9,7 +9,7 @@ use super::{Registry, update::MAX_WRITE_RETRIES};
 use crate::{
     admission::quota,
     authz::nodes,
-    error::Outcome,
+    error::ApiResult,
     identity::Identity,
     storage::{
         deletion::{self, DeleteOptions, Plan},
@@ -18,55 +18,56 @@ use crate::{
     strategy::KindStrategy,
 };
 
-/// What became of the object.
-pub(crate) struct Deleted {
+/// The result of a delete request.
+pub(crate) struct DeleteResult {
     pub(crate) object: Value,
-    /// Where `object` is only an outline: what was stored, with the revision of its removal.
+    /// Set if `object` is only partially decoded: the stored entry, with the revision of its
+    /// removal.
     pub(crate) undecoded: Option<Entry>,
-    /// None: it is still there.
+    /// `None` if the object still exists.
     pub(crate) removed_at: Option<Timestamp>,
     pub(crate) warnings: Vec<String>,
 }
 
-impl Deleted {
+impl DeleteResult {
     fn new(object: Value, removed_at: Option<Timestamp>, warnings: Vec<String>) -> Self {
-        Deleted { object, undecoded: None, removed_at, warnings }
+        DeleteResult { object, undecoded: None, removed_at, warnings }
     }
 }
 
-/// Removes or marks one object, trying again when it changes in between.
+/// Removes an object or marks it for deletion, retrying on conflicts.
 pub(crate) async fn remove(
     registry: &Registry,
-    by: &Identity,
+    caller: &Identity,
     kind: &'static Kind,
     namespace: Option<&str>,
     name: &str,
     options: &DeleteOptions,
-) -> Outcome<Deleted> {
+) -> ApiResult<DeleteResult> {
     if let Some(reason) = (KindStrategy::for_kind(kind).deny_deletion)(name) {
         return Err(Status::forbidden(kind, name, reason).into());
     }
     let key = keys::object(kind, namespace, name);
     let mut entry = registry.storage.store.get(&key).await?.0;
-    if let Some(current) = entry.as_ref().filter(|entry| !options.dry_run && raw_deletion::is_undecoded(&registry.storage, kind, entry))
-        && !quota::any(&registry.admission, namespace).await?
-        && let Some(deleted) = remove_undecoded(registry, by, kind, current, options).await?
+    if let Some(current) = entry.as_ref().filter(|entry| !options.dry_run && raw_deletion::is_eligible(&registry.storage, kind, entry))
+        && !quota::has_quotas(&registry.admission, namespace).await?
+        && let Some(deleted) = remove_undecoded(registry, caller, kind, current, options).await?
     {
         return Ok(deleted);
     }
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let object = registry.storage.decoded.get(kind, &current)?.object.clone();
-        nodes::check_own(by, kind, &object)?;
+        nodes::check_pod_ownership(caller, kind, &object)?;
         check_preconditions(kind, name, options, &object)?;
         let (plan, warnings) = deletion::plan(kind, &object, options, registry.storage.now());
         let (mut after, removed) = match plan {
-            Plan::Keep => return Ok(Deleted::new(object, None, warnings)),
+            Plan::Keep => return Ok(DeleteResult::new(object, None, warnings)),
             Plan::Remove => (object, true),
             Plan::Store(marked) => (marked, false),
         };
         if options.dry_run {
-            return Ok(Deleted::new(after, removed.then(|| registry.storage.now()), warnings));
+            return Ok(DeleteResult::new(after, removed.then(|| registry.storage.now()), warnings));
         }
         let expect = Expect::Revision(current.mod_revision);
         let op = if removed {
@@ -74,12 +75,12 @@ pub(crate) async fn remove(
         } else {
             Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after) }
         };
-        let change = quota::Change { kind, namespace, asked: name, old: Some(&after).filter(|_| removed), new: None };
+        let change = quota::Change { kind, namespace, requested_name: name, old: Some(&after).filter(|_| removed), new: None };
         let charge = quota::charge(&registry.admission, change).await?;
-        match charge.commit(&*registry.storage.store, Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
+        match charge.commit(&*registry.storage.store, Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) }).await {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
-                return Ok(Deleted::new(after, removed.then(|| registry.storage.removed_at(committed.revision)), warnings));
+                return Ok(DeleteResult::new(after, removed.then(|| registry.storage.removed_at(committed.revision)), warnings));
             }
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = registry.storage.store.get(&key).await?.0,
@@ -89,39 +90,40 @@ pub(crate) async fn remove(
     Err(Status::object_modified(kind, name).into())
 }
 
-/// None: there is more to do than to take it out of the store, or it has changed.
+/// Removes an object without fully decoding it. Returns `None` if it needs more than a plain
+/// removal or was modified concurrently.
 async fn remove_undecoded(
     registry: &Registry,
-    by: &Identity,
+    caller: &Identity,
     kind: &Kind,
     entry: &Entry,
     options: &DeleteOptions,
-) -> Outcome<Option<Deleted>> {
-    let Some(object) = raw_deletion::outline(entry) else { return Ok(None) };
-    nodes::check_own(by, kind, &object)?;
+) -> ApiResult<Option<DeleteResult>> {
+    let Some(object) = raw_deletion::decode_partial(entry) else { return Ok(None) };
+    nodes::check_pod_ownership(caller, kind, &object)?;
     check_preconditions(kind, keys::name(&entry.key), options, &object)?;
     let (Plan::Remove, warnings) = deletion::plan(kind, &object, options, registry.storage.now()) else { return Ok(None) };
     let op = Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
-    match registry.storage.store.commit(Transaction { ops: vec![op], relaxed: keys::relaxed(kind) }).await {
+    match registry.storage.store.commit(Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) }).await {
         Ok(committed) => {
             let undecoded = Some(Entry { mod_revision: committed.revision, ..entry.clone() });
-            Ok(Some(Deleted { object, undecoded, removed_at: Some(registry.storage.removed_at(committed.revision)), warnings }))
+            Ok(Some(DeleteResult { object, undecoded, removed_at: Some(registry.storage.removed_at(committed.revision)), warnings }))
         }
         Err(StoreError::Conflict { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-/// 409 when the object is not the one, or not in the state, that the caller meant.
-pub(crate) fn check_preconditions(kind: &Kind, name: &str, options: &DeleteOptions, object: &Value) -> Outcome<()> {
+/// Fails with 409 if the UID or resource version precondition does not match.
+pub(crate) fn check_preconditions(kind: &Kind, name: &str, options: &DeleteOptions, object: &Value) -> ApiResult<()> {
     let checks = [
         ("UID", &options.uid, meta::uid(object), "The object might have been deleted and then recreated"),
         ("ResourceVersion", &options.resource_version, meta::resource_version(object), "The object might have been modified"),
     ];
-    for (what, wanted, actual, guess) in checks {
-        let Some(wanted) = wanted.as_deref().filter(|wanted| *wanted != actual) else { continue };
-        let why = format!("the {what} in the precondition ({wanted}) does not match the {what} in record ({actual}). {guess}");
-        return Err(Status::not_as_expected(kind, name, &why).into());
+    for (field, expected, actual, hint) in checks {
+        let Some(expected) = expected.as_deref().filter(|expected| *expected != actual) else { continue };
+        let message = format!("the {field} in the precondition ({expected}) does not match the {field} in record ({actual}). {hint}");
+        return Err(Status::precondition_failed(kind, name, &message).into());
     }
     Ok(())
 }

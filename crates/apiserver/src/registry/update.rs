@@ -7,7 +7,7 @@ use std::sync::Arc;
 use piecework_api::{
     defaults,
     kinds::Kind,
-    managed_fields::{self, Applied, Author},
+    managed_fields::{self, ApplyResult, Author},
     meta,
     status::Status,
     strategy::{self, warnings},
@@ -20,34 +20,34 @@ use super::{Registry, create};
 use crate::{
     admission::{self, Review, quota},
     authz::nodes,
-    error::Outcome,
+    error::ApiResult,
     identity::Identity,
     request::subresource::Part,
     storage::{
-        cache::{Announced, Decoded},
+        cache::{PendingObject, DecodedObject},
         capacity::{self, Growth},
         deletion, keys,
-        list_item::Found,
-        object_json::Earlier,
+        list_item::ListItem,
+        object_json::PreviousVersion,
     },
 };
 
-/// How often a write is tried again after somebody else changed the object in between. A client that named no version is to win in the end,
-/// as upstream, where only the request's deadline ends this; of many writers one wins each time, so nobody comes near this number.
+/// Maximum retries of a write after a conflict. As upstream, an unconditional write should
+/// eventually succeed; one writer wins each round, so this limit is not reached in practice.
 pub const MAX_WRITE_RETRIES: usize = 10_000;
 
-/// What is being written.
-pub(crate) struct Write<'a> {
+/// The target and caller of an update.
+pub(crate) struct WriteRequest<'a> {
     pub(crate) kind: &'static Kind,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) name: &'a str,
     pub(crate) part: Part,
     pub(crate) dry_run: bool,
-    pub(crate) by: &'a Identity,
+    pub(crate) caller: &'a Identity,
 }
 
-impl Write<'_> {
-    /// Who owns what this write changes.
+impl WriteRequest<'_> {
+    /// Returns the managed-fields author of this write.
     pub(crate) fn author<'a>(&self, manager: &'a str, time: &'a str) -> Author<'a> {
         let subresource = match self.part {
             Part::Main => "",
@@ -60,95 +60,96 @@ impl Write<'_> {
     }
 }
 
-/// What an object shall become.
-pub(crate) struct Wanted {
+/// The desired state of an object.
+pub(crate) struct DesiredState {
     pub(crate) object: Value,
     pub(crate) warnings: Vec<String>,
-    /// The owners that an apply results in.
-    pub(crate) applied: Option<Applied>,
+    /// The field ownership that results from a server-side apply.
+    pub(crate) applied: Option<ApplyResult>,
 }
 
-/// A write by the server itself, which owns no fields.
+/// Updates an object on behalf of the server, without taking ownership of fields.
 pub(crate) async fn apply(
     registry: &Registry,
-    write: &Write<'_>,
-    mut make: impl FnMut(&Value) -> Outcome<(Value, Vec<String>)>,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
-    self::write(registry, write, None, |old| make(old).map(|(object, warnings)| Wanted { object, warnings, applied: None })).await
+    write: &WriteRequest<'_>,
+    mut mutate: impl FnMut(&Value) -> ApiResult<(Value, Vec<String>)>,
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    self::write(registry, write, None, |old| mutate(old).map(|(object, warnings)| DesiredState { object, warnings, applied: None })).await
 }
 
-/// Reads, asks `make` for the wanted object, stores it; again when the object changed in between.
+/// Reads the object, calls `mutate` for its desired state and stores the result, retrying on
+/// conflicts.
 pub(crate) async fn write(
     registry: &Registry,
-    write: &Write<'_>,
+    write: &WriteRequest<'_>,
     manager: Option<&str>,
-    mut make: impl FnMut(&Value) -> Outcome<Wanted>,
-) -> Outcome<(Arc<Decoded>, Vec<String>)> {
+    mut mutate: impl FnMut(&Value) -> ApiResult<DesiredState>,
+) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     let key = keys::object(write.kind, write.namespace, write.name);
     let mut entry = registry.storage.store.get(&key).await?.0;
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(write.kind, write.name).into()) };
         let decoded = registry.storage.decoded.get(write.kind, &current)?;
         let old = &decoded.object;
-        nodes::check_own(write.by, write.kind, old)?;
-        let mut wanted = make(old)?;
-        let repeated = meta::unite_owner_references(&mut wanted.object);
-        let sent = wanted.object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|map| map.remove("managedFields"));
-        let mut warnings = wanted.warnings;
-        warnings.extend(warnings::repeated_owners(&repeated));
-        let (mut new, more) = admit(registry, write, old, wanted.object)?;
-        warnings.extend(more);
+        nodes::check_pod_ownership(write.caller, write.kind, old)?;
+        let mut desired = mutate(old)?;
+        let duplicate_owners = meta::dedup_owner_references(&mut desired.object);
+        let sent_managed_fields = desired.object.get_mut("metadata").and_then(Value::as_object_mut).and_then(|map| map.remove("managedFields"));
+        let mut warnings = desired.warnings;
+        warnings.extend(warnings::duplicate_owners(&duplicate_owners));
+        let (mut new, update_warnings) = admit(registry, write, old, desired.object)?;
+        warnings.extend(update_warnings);
         let time = registry.storage.time();
-        match (wanted.applied, manager) {
-            (Some(applied), Some(manager)) => applied.settle(&mut new, Some(old), &write.author(manager, &time)),
-            (None, Some(manager)) => managed_fields::update(write.kind, &mut new, old, sent.as_ref(), &write.author(manager, &time)),
+        match (desired.applied, manager) {
+            (Some(applied), Some(manager)) => applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time)),
+            (None, Some(manager)) => managed_fields::update(write.kind, &mut new, old, sent_managed_fields.as_ref(), &write.author(manager, &time)),
             (_, None) => managed_fields::keep(&mut new, old),
         }
-        if keys::same(old, &new) {
+        if keys::eq_ignoring_version(old, &new) {
             return Ok((decoded, warnings));
         }
         let review = Review {
             admission: &registry.admission,
-            by: write.by,
+            requester: write.caller,
             kind: write.kind,
             namespace: write.namespace,
-            asked: write.name,
+            display_name: write.name,
             old: Some(old),
             dry_run: write.dry_run,
         };
-        let turn = admission::turn(&registry.admission, write.kind, &new, Some(old)).await?;
+        let allocation = admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
         admission::allocate(&review, &mut new).await?;
         warnings.extend(admission::check(&review, &new).await?);
-        admission::certificates::check_part(&review, write.part, &new).await?;
+        admission::certificates::check_subresource(&review, write.part, &new).await?;
         let expect = Expect::Revision(current.mod_revision);
-        let gone = deletion::complete(write.kind, &new);
-        let earlier = Found::as_stored(&registry.storage, write.kind, &current).map(|_| Earlier { object: old, text: &current.value });
-        let value = if gone { None } else { Some(keys::within_limit(keys::encode_after(&new, earlier), current.value.len())?) };
+        let is_removed = deletion::is_removable(write.kind, &new);
+        let previous = ListItem::try_raw(&registry.storage, write.kind, &current).map(|_| PreviousVersion { object: old, text: &current.value });
+        let value = if is_removed { None } else { Some(keys::check_size(keys::encode_incremental(&new, previous), current.value.len())?) };
         if let bytes @ 1.. = value.as_ref().filter(|_| !write.dry_run).map_or(0, |value| value.len().saturating_sub(current.value.len())) {
-            capacity::check(&registry.storage, write.by, &key, Growth::LargerObject(bytes))?;
+            capacity::check(&registry.storage, write.caller, &key, Growth::LargerObject(bytes))?;
         }
         let op = match &value {
             None => Op::Delete { key: key.as_str().into(), expect },
             Some(value) => Op::Put { key: key.as_str().into(), expect, value: value.clone() },
         };
-        let after = Some(&new).filter(|_| !gone);
-        let change = quota::Change { kind: write.kind, namespace: write.namespace, asked: write.name, old: Some(old), new: after };
+        let after = Some(&new).filter(|_| !is_removed);
+        let change = quota::Change { kind: write.kind, namespace: write.namespace, requested_name: write.name, old: Some(old), new: after };
         let charge = quota::charge(&registry.admission, change).await?;
         if write.dry_run {
             keys::set_revision(&mut new, current.mod_revision);
-            return Ok((Decoded::unstored(new), warnings));
+            return Ok((DecodedObject::unstored(new), warnings));
         }
-        let ops = std::iter::once(op).chain(turn.iter().map(|turn| turn.op.clone())).collect();
-        let written = match &value {
-            Some(value) => Written::Put(registry.storage.decoded.announce(write.kind, value, new)),
+        let ops = std::iter::once(op).chain(allocation.iter().map(|allocation| allocation.op.clone())).collect();
+        let pending = match &value {
+            Some(value) => PendingWrite::Put(registry.storage.decoded.begin_write(write.kind, value, new)),
             None => {
-                // The last version that there was, as upstream.
+                // As upstream, report the last stored version.
                 keys::set_revision(&mut new, current.mod_revision);
-                Written::Removed(new)
+                PendingWrite::Removed(new)
             }
         };
-        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::relaxed(write.kind) }).await {
-            Ok(committed) => return Ok((written.done(&key, committed.revision), warnings)),
+        match charge.commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(write.kind) }).await {
+            Ok(committed) => return Ok((pending.finish(&key, committed.revision), warnings)),
             Err(StoreError::Conflict { key: other, actual }) if *other == *key => entry = actual,
             Err(StoreError::Conflict { .. }) => entry = registry.storage.store.get(&key).await?.0,
             Err(error) => return Err(error.into()),
@@ -157,23 +158,23 @@ pub(crate) async fn write(
     Err(Status::object_modified(write.kind, write.name).into())
 }
 
-/// What a commit does to the object.
-enum Written<'a> {
-    Put(Announced<'a>),
+/// The effect of a pending commit on the object.
+enum PendingWrite<'a> {
+    Put(PendingObject<'a>),
     Removed(Value),
 }
 
-impl Written<'_> {
-    fn done(self, key: &str, revision: Revision) -> Arc<Decoded> {
+impl PendingWrite<'_> {
+    fn finish(self, key: &str, revision: Revision) -> Arc<DecodedObject> {
         match self {
-            Written::Put(announced) => announced.stored(key, revision),
-            Written::Removed(object) => Decoded::unstored(object),
+            PendingWrite::Put(pending) => pending.confirm(key, revision),
+            PendingWrite::Removed(object) => DecodedObject::unstored(object),
         }
     }
 }
 
-/// Checks the wanted object against the stored one and completes it.
-fn admit(registry: &Registry, write: &Write<'_>, old: &Value, mut new: Value) -> Outcome<(Value, Vec<String>)> {
+/// Defaults the new object and validates it against the stored one.
+fn admit(registry: &Registry, write: &WriteRequest<'_>, old: &Value, mut new: Value) -> ApiResult<(Value, Vec<String>)> {
     let kind = write.kind;
     check_identity(write, old, &new)?;
     if let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut).filter(|_| !kind.namespaced()) {
@@ -181,21 +182,21 @@ fn admit(registry: &Registry, write: &Write<'_>, old: &Value, mut new: Value) ->
     }
     let (warnings, errors) = match write.part {
         Part::Main => {
-            defaults::apply_again(kind, &mut new, old);
+            defaults::apply_on_update(kind, &mut new, old);
             let warnings = strategy::prepare_update(kind, &mut new, old);
             strategy::record_schedule_change(kind, &mut new, old, registry.storage.now());
             (warnings, validation::update(kind, &new, old))
         }
         Part::Status => {
             strategy::prepare_status_update(kind, &mut new, old);
-            strategy::date_phase(kind, &mut new, old, registry.storage.now());
+            strategy::record_status_time(kind, &mut new, old, registry.storage.now());
             strategy::record_schedule_change(kind, &mut new, old, registry.storage.now());
-            defaults::apply_again(kind, &mut new, old);
+            defaults::apply_on_update(kind, &mut new, old);
             (Vec::new(), validation::status_update(kind, &new, old))
         }
         Part::Approval => {
             strategy::prepare_approval_update(kind, &mut new, old, registry.storage.now());
-            defaults::apply_again(kind, &mut new, old);
+            defaults::apply_on_update(kind, &mut new, old);
             (Vec::new(), validation::approval_update(kind, &new, old))
         }
         Part::EphemeralContainers => {
@@ -204,29 +205,29 @@ fn admit(registry: &Registry, write: &Write<'_>, old: &Value, mut new: Value) ->
         }
         Part::Finalize => {
             strategy::prepare_finalize(kind, &mut new, old);
-            defaults::apply_again(kind, &mut new, old);
+            defaults::apply_on_update(kind, &mut new, old);
             (Vec::new(), validation::finalize_update(kind, &new, old))
         }
     };
     if errors.is_empty() { Ok((new, warnings)) } else { Err(Status::invalid(kind, write.name, errors).into()) }
 }
 
-/// 400 when an object says that it has another name, or lies in another namespace, than the URL.
-pub(crate) fn check_names(write: &Write<'_>, object: &Value) -> Outcome<()> {
+/// Fails with 400 if the object's name or namespace differs from the URL's.
+pub(crate) fn check_names(write: &WriteRequest<'_>, object: &Value) -> ApiResult<()> {
     create::check_namespace(write.kind, write.namespace, object)?;
-    let (written, name) = (meta::name(object), write.name);
-    if written.is_empty() {
-        let why = format!("the name of the object ({name} based on URL) was undeterminable: name must be provided");
-        return Err(Status::bad_request(why).into());
+    let (body_name, name) = (meta::name(object), write.name);
+    if body_name.is_empty() {
+        let message = format!("the name of the object ({name} based on URL) was undeterminable: name must be provided");
+        return Err(Status::bad_request(message).into());
     }
-    create::check_name(written, name)
+    create::check_name(body_name, name)
 }
 
-fn check_identity(write: &Write<'_>, old: &Value, new: &Value) -> Outcome<()> {
+fn check_identity(write: &WriteRequest<'_>, old: &Value, new: &Value) -> ApiResult<()> {
     let (kind, name) = (write.kind, write.name);
     check_names(write, new)?;
     check_uid(kind, name, meta::uid(new), meta::uid(old))?;
-    // A version of 0 is none.
+    // Version 0 means unset.
     let version = Some(meta::resource_version(new)).filter(|version| version.parse() != Ok(0_u64)).unwrap_or_default();
     match version {
         "" if kind.unconditional_update || write.part == Part::Finalize => Ok(()),
@@ -236,11 +237,11 @@ fn check_identity(write: &Write<'_>, old: &Value, new: &Value) -> Outcome<()> {
     }
 }
 
-/// 409 when a uid was given and is not the object's.
-pub(crate) fn check_uid(kind: &Kind, name: &str, wanted: &str, actual: &str) -> Outcome<()> {
-    if wanted.is_empty() || wanted == actual {
+/// Fails with 409 if `expected` is set and differs from the object's UID.
+pub(crate) fn check_uid(kind: &Kind, name: &str, expected: &str, actual: &str) -> ApiResult<()> {
+    if expected.is_empty() || expected == actual {
         return Ok(());
     }
-    let why = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {actual}");
-    Err(Status::conflict(kind, name, &why).into())
+    let message = format!("Precondition failed: UID in precondition: {expected}, UID in object meta: {actual}");
+    Err(Status::conflict(kind, name, &message).into())
 }

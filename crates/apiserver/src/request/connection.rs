@@ -1,7 +1,7 @@
-//! The connections of a listener: whose they are, and which one has to go when there are too many.
+//! Tracks a listener's connections and evicts one when there are too many.
 //!
-//! In: connections as they come and end, and who turns out to use them. Out: for each one beyond the limit, another that is asked to
-//! leave. Never: a newcomer kept out by one who has many, least of all by one who has never said who it is.
+//! The victim belongs to the user with the most connections, so that a heavy or unauthenticated
+//! client cannot lock out others.
 
 use std::{
     collections::BTreeMap,
@@ -9,81 +9,82 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use piecework_fairness::name;
+use piecework_fairness::flow_id;
 use tokio::sync::Notify;
 
-/// A user and one of its programs, by the names of `flow_control::seats`.
-pub(crate) type Holder = [u64; 2];
+/// The fairness keys of a user and one of its client programs (see `flow_control::seats`).
+pub(crate) type ClientId = [u64; 2];
 
-/// Of requests that came over a socket. A handle; clones are the same connection.
+/// A shared handle to a network connection.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Connection(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    holder: OnceLock<Holder>,
-    displaced: Notify,
-    hung_up: Notify,
+    owner: OnceLock<ClientId>,
+    evicted: Notify,
+    aborted: Notify,
 }
 
 impl Connection {
-    /// The first one who is allowed something counts.
-    pub(crate) fn is_used_by(&self, holder: impl FnOnce() -> Holder) {
-        self.0.holder.get_or_init(holder);
+    /// Records the connection's owner. The first authorized caller wins.
+    pub(crate) fn set_owner(&self, owner: impl FnOnce() -> ClientId) {
+        self.0.owner.get_or_init(owner);
     }
 
-    /// Ends it, whatever is under way on it.
-    pub(crate) fn hang_up(&self) {
-        self.0.hung_up.notify_one();
+    /// Closes the connection immediately, aborting in-flight requests.
+    pub(crate) fn abort(&self) {
+        self.0.aborted.notify_one();
     }
 
-    /// For the one who serves it.
-    pub(crate) async fn hung_up(&self) {
-        self.0.hung_up.notified().await;
+    /// Waits until `abort` is called.
+    pub(crate) async fn aborted(&self) {
+        self.0.aborted.notified().await;
     }
 
-    /// For the one who serves it: it should finish what is under way, and end.
-    pub(crate) async fn displaced(&self) {
-        self.0.displaced.notified().await;
+    /// Waits until `evict` is called.
+    pub(crate) async fn evicted(&self) {
+        self.0.evicted.notified().await;
     }
 
-    /// Asks it to leave when its requests have ended.
-    pub(crate) fn displace(&self) {
-        self.0.displaced.notify_one();
+    /// Asks the connection to close after finishing its requests.
+    pub(crate) fn evict(&self) {
+        self.0.evicted.notify_one();
     }
 }
 
-/// Those that have not been asked to leave, by their numbers, which rise.
+/// The connections that have not been evicted, keyed by increasing ID.
 #[derive(Default)]
 pub(crate) struct Connections {
-    staying: BTreeMap<u64, (IpAddr, Connection)>,
-    next: u64,
+    active: BTreeMap<u64, (IpAddr, Connection)>,
+    last_id: u64,
 }
 
 impl Connections {
-    /// `most`: how many may stay. Out: its number, and the connection.
-    pub(crate) fn add(&mut self, from: IpAddr, most: usize) -> (u64, Connection) {
-        if self.staying.len() >= most {
-            self.displace_one();
+    /// Registers a connection, evicting another if `limit` is reached. Returns its ID and handle.
+    pub(crate) fn add(&mut self, peer: IpAddr, limit: usize) -> (u64, Connection) {
+        if self.active.len() >= limit {
+            self.evict_one();
         }
-        self.next += 1;
-        (self.next, self.staying.entry(self.next).or_insert((from, Connection::default())).1.clone())
+        self.last_id += 1;
+        (self.last_id, self.active.entry(self.last_id).or_insert((peer, Connection::default())).1.clone())
     }
 
-    pub(crate) fn remove(&mut self, number: u64) {
-        self.staying.remove(&number);
+    pub(crate) fn remove(&mut self, id: u64) {
+        self.active.remove(&id);
     }
 
-    /// The oldest one, of the program that has most, of the user who has most. All who are not known count as one user.
-    fn displace_one(&mut self) {
-        let holder = |(from, connection): &(IpAddr, Connection)| connection.0.holder.get().copied().unwrap_or_else(|| [0, name(from)]);
-        let holders: Vec<(u64, Holder)> = self.staying.iter().map(|(number, staying)| (*number, holder(staying))).collect();
-        let user = most_frequent(holders.iter().map(|(_, [user, _])| *user));
-        let of_user = || holders.iter().filter(|(_, holder)| Some(holder[0]) == user);
-        let program = most_frequent(of_user().map(|(_, [_, program])| *program));
-        let oldest = of_user().find(|(_, holder)| Some(holder[1]) == program);
-        if let Some((_, connection)) = oldest.and_then(|(number, _)| self.staying.remove(number)) {
-            connection.displace();
+    /// Evicts the oldest connection of the heaviest client of the heaviest user. All connections
+    /// without an owner count as one user.
+    fn evict_one(&mut self) {
+        let owner = |(peer, connection): &(IpAddr, Connection)| connection.0.owner.get().copied().unwrap_or_else(|| [0, flow_id(peer)]);
+        let owners: Vec<(u64, ClientId)> = self.active.iter().map(|(id, entry)| (*id, owner(entry))).collect();
+        let user = most_frequent(owners.iter().map(|(_, [user, _])| *user));
+        let user_connections = || owners.iter().filter(|(_, owner)| Some(owner[0]) == user);
+        let client = most_frequent(user_connections().map(|(_, [_, client])| *client));
+        let oldest = user_connections().find(|(_, owner)| Some(owner[1]) == client);
+        if let Some((_, connection)) = oldest.and_then(|(id, _)| self.active.remove(id)) {
+            connection.evict();
         }
     }
 }
@@ -101,25 +102,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_most_makes_room() {
-        // (the last byte of each one's address and who uses it, which one goes)
-        type Row<'a> = (&'a [(u8, Option<Holder>)], usize);
+    fn evicts_from_heaviest_client() {
+        // (last address byte and owner of each connection, index of the evicted one)
+        type Row<'a> = (&'a [(u8, Option<ClientId>)], usize);
         let rows: [Row; 4] = [
             (&[(1, Some([1, 1])), (1, Some([2, 1])), (1, Some([2, 1]))], 1),
             (&[(1, Some([1, 1])), (1, Some([1, 2])), (1, Some([1, 2]))], 1),
             (&[(1, Some([1, 1])), (1, Some([1, 1])), (1, Some([2, 1])), (1, Some([2, 2])), (1, Some([2, 2]))], 3),
             (&[(1, Some([1, 1])), (1, Some([1, 1])), (1, None), (2, None), (2, None)], 3),
         ];
-        for (open, goes) in rows {
+        for (open, expected) in rows {
             let mut connections = Connections::default();
-            let mut add = |(address, holder): &(u8, Option<Holder>)| {
+            let mut add = |(address, owner): &(u8, Option<ClientId>)| {
                 let (_, connection) = connections.add([10, 0, 0, *address].into(), open.len());
-                holder.inspect(|holder| connection.is_used_by(|| *holder));
+                owner.inspect(|owner| connection.set_owner(|| *owner));
                 connection
             };
-            let all: Vec<Connection> = open.iter().chain([&(1, None)]).map(&mut add).collect();
-            let gone: Vec<usize> = (0..all.len()).filter(|index| all[*index].displaced().now_or_never().is_some()).collect();
-            assert_eq!(gone, [goes], "{open:?}");
+            let handles: Vec<Connection> = open.iter().chain([&(1, None)]).map(&mut add).collect();
+            let evicted: Vec<usize> = (0..handles.len()).filter(|index| handles[*index].evicted().now_or_never().is_some()).collect();
+            assert_eq!(evicted, [expected], "{open:?}");
         }
     }
 }

@@ -17,7 +17,7 @@ use hyper::upgrade::OnUpgrade;
 use self::{
     connection::Connection,
     query::Query,
-    shutdown::{Stop, until},
+    shutdown::{ShutdownSignal, abort_on_shutdown},
 };
 use crate::identity::Identity;
 
@@ -32,7 +32,7 @@ pub(crate) struct RequestInfo {
     pub(crate) reason: Option<String>,
     pub(crate) headers: HeaderMap,
     pub(crate) query: Query,
-    pub(crate) stop: Option<Stop>,
+    pub(crate) stop: Option<ShutdownSignal>,
     /// Takes over the connection for a streaming protocol. HTTP/1.1 only.
     pub(crate) upgrade: Option<OnUpgrade>,
     /// `None` for in-process clients.
@@ -43,17 +43,17 @@ pub(crate) struct RequestInfo {
 impl RequestInfo {
     /// Aborts a streaming body at server shutdown, so that it cannot delay the exit.
     pub(crate) fn until_stopped(&self, body: Body) -> Body {
-        until(self.stop.clone(), body)
+        abort_on_shutdown(self.stop.clone(), body)
     }
 }
 
-/// What the server itself knows of where a request comes from; nothing that the request says. But for the caller, all of it is None for a
-/// request of this process.
+/// Trusted information about a request's source, supplied by the transport. For in-process requests
+/// only `caller` is set.
 #[derive(Clone, Default)]
 pub(crate) struct Origin {
-    /// Whom the connection's certificate names, or this process vouches for.
+    /// The identity from the client certificate or the in-process client.
     pub(crate) caller: Option<Arc<Identity>>,
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) connection: Option<Connection>,
-    pub(crate) stop: Option<Stop>,
+    pub(crate) stop: Option<ShutdownSignal>,
 }

@@ -1,17 +1,16 @@
-//! URL paths (spec/api.md 2).
-//!
-//! In: the path of a request. Out: what it addresses. Never: a look at the store; an unknown path is `Target::Unknown`, not an error.
+//! Parses URL paths into targets (spec/api.md 2). Unrecognized paths yield `Target::Unknown` rather
+//! than an error.
 
 use percent_encoding::percent_decode_str;
 use piecework_api::kinds::{self, Kind};
 
-/// What a path addresses.
+/// The endpoint or resource that a path addresses.
 #[derive(Debug, Clone)]
 pub(crate) enum Target {
     /// `/`
     Root,
     Version,
-    /// `healthz`, `livez` or `readyz`, and the single check asked for.
+    /// `healthz`, `livez` or `readyz`, optionally with a single check.
     Health {
         endpoint: &'static str,
         check: Option<String>,
@@ -54,42 +53,43 @@ pub(crate) struct ResourcePath {
     pub(crate) subresource: Option<String>,
 }
 
-/// The legacy prefix `/api/v1/watch/…` or `/apis/G/V/watch/…`: the path that is meant, which is then watched.
-pub(crate) fn legacy_watch(path: &str) -> Option<String> {
+/// Removes the `watch` segment from a legacy `/api/v1/watch/…` or `/apis/G/V/watch/…` path. Returns
+/// `None` for other paths.
+pub(crate) fn strip_legacy_watch(path: &str) -> Option<String> {
     if !path.contains("/watch/") {
         return None;
     }
     let segments: Vec<&str> = path.split('/').collect();
-    let place = match *segments.get(1)? {
+    let index = match *segments.get(1)? {
         "api" => 3,
         "apis" => 4,
         _ => return None,
     };
-    if segments.get(place) != Some(&"watch") || segments.len() <= place + 1 {
+    if segments.get(index) != Some(&"watch") || segments.len() <= index + 1 {
         return None;
     }
-    Some([&segments[..place], &segments[place + 1..]].concat().join("/"))
+    Some([&segments[..index], &segments[index + 1..]].concat().join("/"))
 }
 
-/// A path of `proxy`, parted behind that word: the rest is for somebody else, as it was written.
-pub(crate) fn proxied(path: &str) -> Option<(&str, &str)> {
-    const WORD: &str = "proxy";
-    if !path.contains(WORD) {
+/// Splits a proxy path after its `proxy` segment. The remainder is forwarded verbatim.
+pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
+    const PROXY: &str = "proxy";
+    if !path.contains(PROXY) {
         return None;
     }
     let segments: Vec<&str> = path.split('/').take(8).collect();
-    let place = match segments[..] {
-        ["", "api", "v1", "nodes", _, WORD, ..] => 5,
-        ["", "api", "v1", "namespaces", _, "pods" | "services", _, WORD] => 7,
+    let index = match segments[..] {
+        ["", "api", "v1", "nodes", _, PROXY, ..] => 5,
+        ["", "api", "v1", "namespaces", _, "pods" | "services", _, PROXY] => 7,
         _ => return None,
     };
-    let end = segments[..place].iter().map(|segment| segment.len() + 1).sum::<usize>() + WORD.len();
+    let end = segments[..index].iter().map(|segment| segment.len() + 1).sum::<usize>() + PROXY.len();
     Some(path.split_at(end))
 }
 
-/// Parses a path; one trailing slash counts as absent.
+/// Parses a path, ignoring one trailing slash.
 pub(crate) fn parse(path: &str) -> Target {
-    let path = proxied(path).map_or(path, |(ours, _)| ours);
+    let path = split_proxy_path(path).map_or(path, |(prefix, _)| prefix);
     if path == "/" {
         return Target::Root;
     }
@@ -98,18 +98,18 @@ pub(crate) fn parse(path: &str) -> Target {
     let mut segments = Vec::with_capacity(8);
     for raw in relative.split('/') {
         let Ok(decoded) = percent_decode_str(raw).decode_utf8() else { return Target::Unknown };
-        // A slash or NUL inside a segment can be part of no name, and must not reach a store key; nor is there anything "here" or "above".
+        // Slashes, NULs and dot segments are never valid in names and must not reach a store key.
         if matches!(&*decoded, "" | "." | "..") || decoded.contains('/') || decoded.contains('\0') {
             return Target::Unknown;
         }
         segments.push(decoded);
     }
-    let words: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
-    match words.as_slice() {
+    let parts: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+    match parts.as_slice() {
         ["version"] => Target::Version,
-        ["healthz", rest @ ..] => health("healthz", rest),
-        ["livez", rest @ ..] => health("livez", rest),
-        ["readyz", rest @ ..] => health("readyz", rest),
+        ["healthz", rest @ ..] => parse_health("healthz", rest),
+        ["livez", rest @ ..] => parse_health("livez", rest),
+        ["readyz", rest @ ..] => parse_health("readyz", rest),
         ["metrics"] => Target::Metrics,
         ["openapi", "v2"] | ["swagger-2.0.0.pb-v1"] => Target::OpenApiV2,
         ["openapi", "v3"] => Target::OpenApiV3Index,
@@ -121,19 +121,20 @@ pub(crate) fn parse(path: &str) -> Target {
         ["apis", group] => Target::Group((*group).to_owned()),
         ["api", version] => Target::Resources { group: String::new(), version: (*version).to_owned() },
         ["apis", group, version] => Target::Resources { group: (*group).to_owned(), version: (*version).to_owned() },
-        ["api", version, rest @ ..] => resource("", version, rest),
-        ["apis", group, version, rest @ ..] => resource(group, version, rest),
+        ["api", version, rest @ ..] => parse_resource("", version, rest),
+        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest),
         _ => Target::Unknown,
     }
 }
 
-/// The path as rules see it: decoded, without the trailing slash. What cannot be decoded stays as it is; it addresses nothing.
-pub(crate) fn canonical(path: &str) -> String {
+/// Returns the path used for authorization: percent-decoded, without a trailing slash. An
+/// undecodable path addresses nothing and stays encoded.
+pub(crate) fn canonicalize(path: &str) -> String {
     let trimmed = path.strip_suffix('/').filter(|trimmed| !trimmed.is_empty()).unwrap_or(path);
     percent_decode_str(trimmed).decode_utf8().map_or_else(|_| trimmed.to_owned(), |decoded| decoded.into_owned())
 }
 
-fn health(endpoint: &'static str, rest: &[&str]) -> Target {
+fn parse_health(endpoint: &'static str, rest: &[&str]) -> Target {
     match rest {
         [] => Target::Health { endpoint, check: None },
         [check] => Target::Health { endpoint, check: Some((*check).to_owned()) },
@@ -141,8 +142,9 @@ fn health(endpoint: &'static str, rest: &[&str]) -> Target {
     }
 }
 
-fn resource(group: &str, version: &str, rest: &[&str]) -> Target {
-    // `/namespaces/NAME/status` and `/finalize` address the namespace itself; any other third word is a resource inside it.
+fn parse_resource(group: &str, version: &str, rest: &[&str]) -> Target {
+    // `/namespaces/NAME/status` and `/finalize` address the namespace itself. Any other third
+    // segment is a resource inside it.
     let (namespace, rest) = match rest {
         ["namespaces", _, "status" | "finalize"] => (None, rest),
         ["namespaces", namespace, inner @ ..] if !inner.is_empty() => (Some((*namespace).to_owned()), inner),
@@ -150,8 +152,8 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Target {
     };
     let [plural, rest @ ..] = rest else { return Target::Unknown };
     if let Some(resource) = kinds::create_only().iter().find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural)) {
-        let fits = rest.is_empty() && resource.namespaced() == namespace.is_some();
-        return if fits { Target::CreateOnly { resource, namespace } } else { Target::Unknown };
+        let scope_matches = rest.is_empty() && resource.namespaced() == namespace.is_some();
+        return if scope_matches { Target::CreateOnly { resource, namespace } } else { Target::Unknown };
     }
     let Some(kind) = kinds::by_resource(group, version, plural) else { return Target::Unknown };
     let (name, subresource) = match rest {
@@ -160,8 +162,8 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Target {
         [name, subresource] => (Some((*name).to_owned()), Some((*subresource).to_owned())),
         _ => return Target::Unknown,
     };
-    let fits = if kind.namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
-    if !fits || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
+    let scope_matches = if kind.namespaced() { namespace.is_some() || name.is_none() } else { namespace.is_none() };
+    if !scope_matches || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
         return Target::Unknown;
     }
     Target::Resource(ResourcePath { kind, namespace, name, subresource })
@@ -171,7 +173,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Target {
 mod tests {
     use super::*;
 
-    fn show(path: &str) -> String {
+    fn describe(path: &str) -> String {
         match parse(path) {
             Target::Resource(r) => {
                 let part = |o: Option<String>| o.unwrap_or_else(|| "-".into());
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_watches() {
+    fn strips_legacy_watch_prefix() {
         let cases = [
             ("/api/v1/watch/pods", Some("/api/v1/pods")),
             ("/api/v1/watch/namespaces/n/pods/p", Some("/api/v1/namespaces/n/pods/p")),
@@ -196,12 +198,12 @@ mod tests {
             ("/watch/pods", None),
         ];
         for (path, expected) in cases {
-            assert_eq!(legacy_watch(path).as_deref(), expected, "{path}");
+            assert_eq!(strip_legacy_watch(path).as_deref(), expected, "{path}");
         }
     }
 
     #[test]
-    fn proxied_paths() {
+    fn splits_proxy_paths() {
         let cases = [
             ("/api/v1/namespaces/n/pods/p:80/proxy", Some(("/api/v1/namespaces/n/pods/p:80/proxy", ""))),
             ("/api/v1/namespaces/n/services/s/proxy/a//b%2Fc/", Some(("/api/v1/namespaces/n/services/s/proxy", "/a//b%2Fc/"))),
@@ -211,12 +213,12 @@ mod tests {
             ("/api/v1/namespaces/n/pods/p/proxyx", None),
         ];
         for (path, expected) in cases {
-            assert_eq!(proxied(path), expected, "{path}");
+            assert_eq!(split_proxy_path(path), expected, "{path}");
         }
     }
 
     #[test]
-    fn table_of_paths() {
+    fn parses_paths() {
         let cases = [
             ("/version", "Version"),
             ("/version/", "Version"),
@@ -259,7 +261,7 @@ mod tests {
             ("/%61pi/v1/pods", "pods - - -"),
         ];
         for (path, expected) in cases {
-            assert_eq!(show(path), expected, "{path}");
+            assert_eq!(describe(path), expected, "{path}");
         }
     }
 }

@@ -1,13 +1,11 @@
-//! Query strings.
-//!
-//! In: the raw query of a URL. Out: decoded pairs and typed look-ups. Never: an error for a parameter nobody knows (spec/api.md 1).
+//! Parses query strings. Unknown parameters are ignored (spec/api.md 1).
 
 use std::num::{IntErrorKind, ParseIntError};
 
 use percent_encoding::percent_decode_str;
 use piecework_api::status::Status;
 
-use crate::error::Outcome;
+use crate::error::ApiResult;
 
 /// Decoded `key=value` pairs in the order they were sent.
 #[derive(Debug, Clone, Default)]
@@ -23,26 +21,27 @@ impl Query {
     }
 
     /// Adds a parameter that takes precedence over those of the request.
-    pub(crate) fn put_first(&mut self, key: &str, value: &str) {
+    pub(crate) fn prepend(&mut self, key: &str, value: &str) {
         self.0.insert(0, (key.to_owned(), value.to_owned()));
     }
 
-    /// The first value of a parameter.
+    /// Returns the first value of a parameter.
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
-    /// The first value unless it is empty.
-    pub(crate) fn text(&self, key: &str) -> Option<&str> {
+    /// Returns the first value unless it is empty.
+    pub(crate) fn non_empty(&self, key: &str) -> Option<&str> {
         self.get(key).filter(|value| !value.is_empty())
     }
 
-    /// Every value of a repeated parameter.
+    /// Returns every value of a repeated parameter.
     pub(crate) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
     }
 
-    /// A boolean: absent is None; `0` and `false` are false, everything else (also the bare key) is true.
+    /// Parses a boolean parameter. `0` and `false` are false; anything else, including a bare key,
+    /// is true.
     pub(crate) fn boolean(&self, key: &str) -> Option<bool> {
         self.get(key).map(|value| !(value == "0" || value.eq_ignore_ascii_case("false")))
     }
@@ -51,34 +50,34 @@ impl Query {
         self.boolean(key).unwrap_or(false)
     }
 
-    /// An integer; 400 when the text is none.
-    pub(crate) fn integer(&self, key: &str) -> Outcome<Option<i64>> {
-        match self.text(key) {
+    /// Parses an integer parameter. Fails with 400 if it is malformed.
+    pub(crate) fn integer(&self, key: &str) -> ApiResult<Option<i64>> {
+        match self.non_empty(key) {
             None => Ok(None),
-            Some(text) => text.parse::<i64>().map(Some).map_err(|error| Status::bad_request(not_whole(Whole::Signed, text, &error)).into()),
+            Some(value) => value.parse::<i64>().map(Some).map_err(|error| Status::bad_request(format_int_error(Signedness::Signed, value, &error)).into()),
         }
     }
 }
 
-/// Which numbers a parameter takes.
+/// The type of integer that a parameter accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Whole {
+pub(crate) enum Signedness {
     Signed,
     Unsigned,
 }
 
-/// Why a text is no whole number, as upstream's clients hear it: in the words of Go's parser.
-pub(crate) fn not_whole(whole: Whole, text: &str, error: &ParseIntError) -> String {
-    let parser = if whole == Whole::Signed { "ParseInt" } else { "ParseUint" };
-    let why = match error.kind() {
+/// Formats an integer parse error like Go's `strconv`, as upstream does.
+pub(crate) fn format_int_error(signedness: Signedness, value: &str, error: &ParseIntError) -> String {
+    let parser = if signedness == Signedness::Signed { "ParseInt" } else { "ParseUint" };
+    let reason = match error.kind() {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "value out of range",
         _ => "invalid syntax",
     };
-    format!("strconv.{parser}: parsing {text:?}: {why}")
+    format!("strconv.{parser}: parsing {value:?}: {reason}")
 }
 
-fn decode(text: &str) -> String {
-    let spaced = text.replace('+', " ");
+fn decode(value: &str) -> String {
+    let spaced = value.replace('+', " ");
     percent_decode_str(&spaced).decode_utf8_lossy().into_owned()
 }
 
@@ -93,10 +92,10 @@ mod tests {
         assert!(query.flag("watch") && !query.flag("x") && !query.flag("y") && !query.flag("absent"));
         assert_eq!(query.integer("limit").ok().flatten(), Some(5));
         assert_eq!(
-            query.integer("bad").map_err(|refused| refused.to_string()),
+            query.integer("bad").map_err(|error| error.to_string()),
             Err(r#"strconv.ParseInt: parsing "z": invalid syntax"#.into())
         );
-        let big = Query::parse(Some("n=9999999999999999999")).integer("n").map_err(|refused| refused.to_string());
+        let big = Query::parse(Some("n=9999999999999999999")).integer("n").map_err(|error| error.to_string());
         assert_eq!(big, Err(r#"strconv.ParseInt: parsing "9999999999999999999": value out of range"#.into()));
         assert_eq!(query.all("a").collect::<Vec<_>>(), ["1", "2"]);
         assert_eq!(Query::parse(None).get("a"), None);

@@ -8,28 +8,28 @@ use super::{
     verb::{self, Verb},
 };
 
-/// What a request asks for.
-pub(crate) struct Asked {
+/// A parsed request line.
+pub(crate) struct Route {
     pub(crate) method: Method,
     pub(crate) uri: Uri,
     pub(crate) target: Target,
     pub(crate) verb: Verb,
 }
 
-impl Asked {
-    /// The legacy prefix of watches becomes a word of the query.
-    pub(crate) fn read(method: Method, uri: Uri, query: &mut Query) -> Self {
-        let legacy_watch = path::legacy_watch(uri.path());
+impl Route {
+    /// Resolves the target and verb. A legacy watch prefix is converted to `watch=true` in `query`.
+    pub(crate) fn parse(method: Method, uri: Uri, query: &mut Query) -> Self {
+        let legacy_watch = path::strip_legacy_watch(uri.path());
         if legacy_watch.is_some() {
-            query.put_first("watch", "true");
+            query.prepend("watch", "true");
         }
         let target = path::parse(legacy_watch.as_deref().unwrap_or(uri.path()));
-        let verb = verb::of(&method, &target, query, legacy_watch.is_some());
-        Asked { method, uri, target, verb }
+        let verb = verb::from_request(&method, &target, query, legacy_watch.is_some());
+        Route { method, uri, target, verb }
     }
 
-    /// What somebody else answers: a program in a Pod, or a node's agent.
-    pub(crate) fn passed_on(&self) -> Option<&ResourcePath> {
+    /// Returns the resource if this request is proxied to a Pod or node agent.
+    pub(crate) fn proxy_target(&self) -> Option<&ResourcePath> {
         match &self.target {
             Target::Resource(path) if path.subresource.as_deref() == Some("proxy") => Some(path),
             _ => None,

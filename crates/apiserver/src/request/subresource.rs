@@ -1,11 +1,11 @@
 //! The subresources through which part of an object can be updated.
 
-/// Which part of the object the path addresses.
+/// The part of the object that a path addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
     Main,
     Status,
-    /// The decision about a certificate request: `status.conditions`.
+    /// The `status.conditions` of a CertificateSigningRequest.
     Approval,
     /// `spec.finalizers` of a namespace.
     Finalize,
@@ -14,7 +14,7 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) fn of(subresource: Option<&str>) -> Option<Self> {
+    pub(crate) fn from_subresource(subresource: Option<&str>) -> Option<Self> {
         match subresource {
             None => Some(Part::Main),
             Some("status") => Some(Part::Status),

@@ -1,6 +1,5 @@
-//! Verbs (spec/api.md 2).
-//!
-//! In: method, path and query. Out: what is to be done, under the name that rules and metrics use. Never: a look at the body.
+//! Derives the API verb, used by authorization and metrics, from the method, path and query
+//! (spec/api.md 2).
 
 use http::Method;
 
@@ -19,7 +18,7 @@ pub(crate) enum Verb {
     Patch,
     Delete,
     DeleteCollection,
-    /// A method with no meaning here.
+    /// An unsupported HTTP method.
     Other,
 }
 
@@ -39,14 +38,14 @@ impl Verb {
     }
 }
 
-/// The verb of a request. `watched`: the path itself says so, as the old ones do. Elsewhere only collections are watched: who asks for one
-/// object gets it.
-pub(crate) fn of(method: &Method, target: &Target, query: &Query, watched: bool) -> Verb {
-    let named = !matches!(target, Target::Resource(ResourcePath { name: None, .. }));
-    let whole = matches!(target, Target::Resource(ResourcePath { subresource: None, .. }));
+/// Returns the verb of a request. A single object can be watched only through a legacy watch path;
+/// otherwise `watch` is ignored for it.
+pub(crate) fn from_request(method: &Method, target: &Target, query: &Query, is_legacy_watch: bool) -> Verb {
+    let has_name = !matches!(target, Target::Resource(ResourcePath { name: None, .. }));
+    let is_main_resource = matches!(target, Target::Resource(ResourcePath { subresource: None, .. }));
     if method == Method::GET || method == Method::HEAD {
-        match (named, query.flag("watch")) {
-            (_, true) if whole && (watched || !named) => Verb::Watch,
+        match (has_name, query.flag("watch")) {
+            (_, true) if is_main_resource && (is_legacy_watch || !has_name) => Verb::Watch,
             (true, _) => Verb::Get,
             (false, _) => Verb::List,
         }
@@ -57,7 +56,7 @@ pub(crate) fn of(method: &Method, target: &Target, query: &Query, watched: bool)
     } else if method == Method::PATCH {
         Verb::Patch
     } else if method == Method::DELETE {
-        if named { Verb::Delete } else { Verb::DeleteCollection }
+        if has_name { Verb::Delete } else { Verb::DeleteCollection }
     } else {
         Verb::Other
     }

@@ -31,7 +31,7 @@ use crate::{
     transport::{audit::AuditLog, in_process::InProcess, listener, pipeline::Pipeline},
 };
 
-/// The API server: cheap to clone, all clones are the same server.
+/// A handle to the API server. Clones are cheap and share the same server.
 #[derive(Clone)]
 pub struct ApiServer {
     pub(crate) pipeline: Arc<Pipeline>,
@@ -40,33 +40,38 @@ pub struct ApiServer {
 }
 
 impl ApiServer {
-    /// Creates the objects that exist at start (spec/api.md 10) and builds the routes. Reads the machine's clock.
+    /// Creates a server that uses the system clock, and stores its default objects
+    /// (spec/api.md 10).
     ///
     /// # Errors
-    /// When the store refuses.
+    ///
+    /// Returns [`StartError::Objects`] if the store fails.
     pub async fn new(options: Options) -> Result<Self, StartError> {
         Self::with_clock(options, clock::system_clock()).await
     }
 
-    /// The same with another clock.
+    /// Like [`ApiServer::new`], with a custom clock.
     ///
     /// # Errors
-    /// When the store refuses.
+    ///
+    /// Returns [`StartError::Objects`] if the store fails.
     pub async fn with_clock(options: Options, clock: Clock) -> Result<Self, StartError> {
         Self::build(options, clock, Identifiers::default()).await
     }
 
-    /// The same with uids and generated names that follow from `seed`: for simulations, whose runs must replay.
+    /// Like [`ApiServer::with_clock`], but derives UIDs and generated names from `seed` so that
+    /// simulations are reproducible.
     ///
     /// # Errors
-    /// When the store refuses.
-    pub async fn replayable(options: Options, clock: Clock, seed: u64) -> Result<Self, StartError> {
-        Self::build(options, clock, Identifiers::of_seed(seed)).await
+    ///
+    /// Returns [`StartError::Objects`] if the store fails.
+    pub async fn with_seed(options: Options, clock: Clock, seed: u64) -> Result<Self, StartError> {
+        Self::build(options, clock, Identifiers::from_seed(seed)).await
     }
 
     async fn build(options: Options, clock: Clock, identifiers: Identifiers) -> Result<Self, StartError> {
         let storage = Storage::open(options.store, clock.clone()).await;
-        let storage = Arc::new(storage.map_err(StartError::creating("the initial objects"))?);
+        let storage = Arc::new(storage.map_err(StartError::create_failed("the initial objects"))?);
         let identifiers = Arc::new(identifiers);
         let metrics = Arc::new(Metrics::default());
         let cluster = Arc::new(ClusterInfo { advertise: options.advertise, root_ca: OnceLock::new() });
@@ -85,7 +90,7 @@ impl ApiServer {
             cluster,
             node_agents: NodeAgents::new(options.kubelet_client),
             metrics: metrics.clone(),
-            more_metrics: OnceLock::new(),
+            extra_metrics: OnceLock::new(),
         };
         let pipeline = Arc::new(Pipeline {
             authenticator,
@@ -98,71 +103,77 @@ impl ApiServer {
             clock,
         });
 
-        bootstrap::at_start(&registry).await.map_err(StartError::creating("the initial objects"))?;
-        roles::seed(&registry).await.map_err(StartError::creating("the default roles"))?;
+        bootstrap::initialize(&registry).await.map_err(StartError::create_failed("the initial objects"))?;
+        roles::seed(&registry).await.map_err(StartError::create_failed("the default roles"))?;
         event_expiry::spawn(&storage);
         restore::start(&registry).await;
         spawn_cache_eviction(&storage, &pipeline.authorizer);
         Ok(ApiServer { pipeline, registry, storage })
     }
 
-    /// Publishes the CA certificate (PEM) as ConfigMap `kube-root-ca.crt` in every namespace, present and future (spec/api.md 10).
+    /// Publishes the CA certificate (PEM) as the `kube-root-ca.crt` ConfigMap in all current and
+    /// future namespaces (spec/api.md 10).
     ///
     /// # Errors
-    /// When the store refuses.
+    ///
+    /// Returns [`StartError::Objects`] if the store fails.
     pub async fn publish_root_ca(&self, ca_pem: &str) -> Result<(), StartError> {
         let _ = self.registry.cluster.root_ca.set(ca_pem.to_owned());
-        let failed = StartError::creating("the published CA certificate");
-        bootstrap::add_default_objects_everywhere(&self.registry).await.map_err(&failed)?;
-        bootstrap::cluster_info(&self.registry, ca_pem).await.map_err(failed)
+        let to_error = StartError::create_failed("the published CA certificate");
+        bootstrap::add_default_objects_everywhere(&self.registry).await.map_err(&to_error)?;
+        bootstrap::publish_cluster_info(&self.registry, ca_pem).await.map_err(to_error)
     }
 
-    /// Shows `text` on `/metrics` after the server's own counters: those of the controllers in this process. The first one given stays.
-    pub fn show_metrics(&self, text: impl Fn() -> String + Send + Sync + 'static) {
-        let _ = self.pipeline.handlers.more_metrics.set(Arc::new(text));
+    /// Appends the output of `render` to `/metrics`, for other components in this process. Only the
+    /// first call has an effect.
+    pub fn set_extra_metrics(&self, render: impl Fn() -> String + Send + Sync + 'static) {
+        let _ = self.pipeline.handlers.extra_metrics.set(Arc::new(render));
     }
 
-    /// Gives new Pods that say nothing of it so long on lost nodes. The first one given stays.
+    /// Sets how long new Pods tolerate a failed node by default. Only the first call has an effect.
     pub fn tolerate_lost_nodes(&self, tolerations: NodeLossTolerations) {
         let _ = self.registry.admission.tolerations.set(tolerations);
     }
 
-    /// The store counts as full while its objects take so many bytes. The first one given stays.
+    /// Treats the store as full while its objects take up `bytes` or more. Only the first call has
+    /// an effect.
     pub fn limit_store(&self, bytes: usize) {
         let _ = self.storage.store_limit.set(bytes);
     }
 
-    /// The store also counts as full while this process holds too much memory. The first one given stays.
+    /// Also treats the store as full while this process exceeds the memory limit. Only the first
+    /// call has an effect.
     pub fn limit_memory(&self, limit: MemoryLimit) {
         let _ = self.storage.memory_limit.set(limit);
     }
 
-    /// Clients get only a part of the files that this process may open. The first one given stays.
+    /// Sets the process's file descriptor limit, of which clients may use only a share. Only the
+    /// first call has an effect.
     pub fn limit_open_files(&self, files: usize) {
         let _ = self.pipeline.flow_control.open_files.set(files);
     }
 
-    /// Knows the bearers of these tokens from now on. The first ones given stay.
+    /// Enables authentication with static tokens. Only the first call has an effect.
     pub fn accept_tokens(&self, tokens: StaticTokens) {
         let _ = self.pipeline.authenticator.static_tokens.set(tokens);
     }
 
-    /// Writes every request from now on to an audit log. The first one given stays.
-    pub fn audit(&self, log: AuditLog) {
+    /// Records subsequent requests in an audit log. Only the first call has an effect.
+    pub fn set_audit_log(&self, log: AuditLog) {
         let _ = self.pipeline.audit.set(log);
     }
 
-    /// For clients in this process: all requests are trusted to come from `identity`.
+    /// Returns a service for in-process clients. Its requests are authenticated as `identity`.
     pub fn service(&self, identity: Identity) -> InProcess {
-        InProcess { pipeline: self.pipeline.clone(), caller: Some(Arc::new(identity.known())) }
+        InProcess { pipeline: self.pipeline.clone(), caller: Some(Arc::new(identity.into_authenticated())) }
     }
 
-    /// The same as a router, to which others can be added.
+    /// Like [`ApiServer::service`], as a router that can be extended.
     pub fn in_process(&self, identity: Identity) -> Router {
-        self.router(Some(Arc::new(identity.known())))
+        self.router(Some(Arc::new(identity.into_authenticated())))
     }
 
-    /// The routes for callers nobody vouches for.
+    /// Returns a router with no preauthenticated identity.
     #[cfg(test)]
     pub(crate) fn anonymous(&self) -> Router {
         self.router(None)
@@ -173,19 +184,20 @@ impl ApiServer {
         Router::new().fallback(move |request: Request| service.handle(request))
     }
 
-    /// Serves TLS on a bound listener until `shutdown` holds true; ends watches cleanly then.
+    /// Serves TLS on `listener` until `shutdown` becomes true, then ends watches cleanly.
     ///
     /// # Errors
-    /// When the listener cannot be used any more.
+    ///
+    /// Returns an error if the listener fails permanently.
     pub async fn serve(&self, listener: TcpListener, tls: rustls::ServerConfig, shutdown: watch::Receiver<bool>) -> io::Result<()> {
-        let most_connections = self.pipeline.flow_control.open_files_for(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
-        listener::serve(self.pipeline.clone(), listener, tls, shutdown, most_connections).await
+        let max_connections = self.pipeline.flow_control.open_files_for(listener::MAX_CONNECTIONS, listener::OPEN_FILES_PER_CONNECTION);
+        listener::serve(self.pipeline.clone(), listener, tls, shutdown, max_connections).await
     }
 
-    /// Deletes Events older than their time to live as of `now`. Out: how many. For tests; the server does this by itself.
+    /// Deletes the Events that have expired as of `now` and returns their number.
     #[cfg(test)]
     pub(crate) async fn expire_events(&self, now: jiff::Timestamp) -> usize {
-        event_expiry::expire(&self.storage, now).await.map_or(0, |look| look.deleted)
+        event_expiry::expire(&self.storage, now).await.map_or(0, |sweep| sweep.deleted)
     }
 }
 
@@ -194,13 +206,13 @@ fn spawn_cache_eviction(storage: &Arc<Storage>, authorizer: &Arc<Authorizer>) {
     let (storage, authorizer) = (Arc::downgrade(storage), Arc::downgrade(authorizer));
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(cache::DECODED_INTERVAL).await;
+            tokio::time::sleep(cache::CACHE_EVICTION_INTERVAL).await;
             let Some(storage) = storage.upgrade() else { return };
             // Update the authorizer's indexes while the objects they need are still cached.
             if let Some(authorizer) = authorizer.upgrade() {
-                authorizer.keep_up().await;
+                authorizer.refresh().await;
             }
-            storage.decoded.age();
+            storage.decoded.evict_unused();
         }
     });
 }

@@ -1,6 +1,4 @@
-//! What a caller gives to build an API server.
-//!
-//! In: a store and addresses. Out: plain values read by the other modules. Never: I/O.
+//! Options for constructing an API server.
 
 use std::sync::Arc;
 
@@ -8,13 +6,13 @@ use piecework_store::Store;
 
 use crate::pki::TokenKey;
 
-/// Parts that the API server is built from.
+/// The dependencies and settings of an API server.
 pub struct Options {
-    /// Where objects live.
+    /// The store that holds all objects.
     pub store: Arc<dyn Store>,
-    /// `host:port` that clients use, for `/api`.
+    /// The `host:port` that clients connect to, as reported by `/api`.
     pub advertise: String,
-    /// With which the API server calls the servers of node agents.
+    /// The TLS configuration for connections to node agents.
     pub kubelet_client: rustls::ClientConfig,
     /// Signs ServiceAccount tokens.
     pub token_key: TokenKey,

@@ -1,7 +1,6 @@
-//! Objects decoded once and serialized once, shared by all watchers and by the answer to the write that made them.
+//! A bounded cache of decoded objects and their encodings, shared by watchers and write responses.
 //!
-//! In: store entries, and objects that are about to be stored. Out: the defaulted object with its resourceVersion, and its JSON bytes.
-//! Never: more than the named limits in memory; a state other than the entry's: an entry never changes, so a cached one cannot be stale.
+//! Entries are keyed by revision. A stored revision never changes, so the cache cannot be stale.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -16,222 +15,226 @@ use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
 use super::{deletion, keys, object_json};
-use crate::{error::Outcome, offload};
+use crate::{error::ApiResult, offload};
 
-/// Most stored bytes whose decoded objects are kept; decoded they take several times as much. Room for the Pods of a large Job between
-/// two of their writes.
-pub const DECODED_BYTES: usize = 8 << 20;
-/// A decoded object that nobody has asked for between two of these moments is dropped.
-pub const DECODED_INTERVAL: Duration = Duration::from_secs(5);
-/// Larger stored objects are decoded each time, in bytes.
-pub const DECODED_OBJECT_BYTES: usize = 256 << 10;
+/// Cache capacity in stored bytes; decoded objects take several times as much. Enough to hold the
+/// Pods of a large Job between consecutive writes.
+pub const CACHE_CAPACITY_BYTES: usize = 8 << 20;
+/// Interval between cache evictions. An object unused for a full interval is dropped.
+pub const CACHE_EVICTION_INTERVAL: Duration = Duration::from_secs(5);
+/// Objects larger than this many stored bytes are not cached.
+pub const MAX_CACHED_OBJECT_BYTES: usize = 256 << 10;
 
-/// Versions that were replaced or deleted and are kept for watchers which are not that far yet.
-pub const DECODED_REPLACED: usize = 512;
+/// Number of replaced or deleted versions that stay cached for lagging watchers.
+pub const MAX_SUPERSEDED_VERSIONS: usize = 512;
 
-/// A development build compares what it remembers with what is stored at every so many revisions.
-pub(crate) const CHECKED_REVISIONS: Revision = 8;
+/// Debug builds verify the fast paths against a full decode once per this many revisions.
+pub(crate) const DEBUG_CHECK_INTERVAL: Revision = 8;
 
 /// One version of an object.
 #[derive(Debug)]
-pub(crate) struct Decoded {
+pub(crate) struct DecodedObject {
     pub(crate) object: Value,
-    /// Of an object that was stored as it is: its bytes, and its revision.
+    /// The stored bytes and revision, if the object was stored in this form.
     stored: Option<(Bytes, Revision)>,
-    /// Of any other; made when the first one needs it.
+    /// The lazily encoded JSON, used when `stored` is unavailable.
     json: OnceLock<Bytes>,
-    /// The line that watchers get, under the first event that this version was told as: mostly all are told the same.
+    /// The watch event line for the first event type requested. Most watchers get the same type.
     line: OnceLock<(&'static str, Bytes)>,
-    /// The same for those who read protobuf.
+    /// The lazily encoded protobuf.
     protobuf: OnceLock<Bytes>,
     size: usize,
 }
 
-impl Decoded {
+impl DecodedObject {
     fn new(object: Value, size: usize, stored: Option<(Bytes, Revision)>) -> Arc<Self> {
-        Arc::new(Decoded { object, stored, json: OnceLock::new(), line: OnceLock::new(), protobuf: OnceLock::new(), size })
+        Arc::new(DecodedObject { object, stored, json: OnceLock::new(), line: OnceLock::new(), protobuf: OnceLock::new(), size })
     }
 
-    /// What nobody stored: the answer to a dry run.
+    /// Wraps an object that is not in the store, such as the result of a dry run.
     pub(crate) fn unstored(object: Value) -> Arc<Self> {
-        Decoded::new(object, 0, None)
+        DecodedObject::new(object, 0, None)
     }
 
-    /// With the end of the line.
+    /// Returns the object as newline-terminated JSON.
     pub(crate) fn json(&self) -> Bytes {
-        // To keep a copy of stored bytes would cost more than to make it again.
-        let known = self.stored.as_ref().and_then(|(value, revision)| keys::versioned(value, *revision));
-        known.unwrap_or_else(|| self.json.get_or_init(|| object_json::line(&self.object)).clone())
+        // Rebuilding from the stored bytes is cheaper than caching a copy.
+        let cached = self.stored.as_ref().and_then(|(value, revision)| keys::with_version(value, *revision));
+        cached.unwrap_or_else(|| self.json.get_or_init(|| object_json::encode_line(&self.object)).clone())
     }
 
-    /// `{"type":…,"object":…}` and the end of the line.
+    /// Returns the newline-terminated watch event `{"type":…,"object":…}`.
     pub(crate) fn line(&self, event: &'static str) -> Bytes {
-        let (told, line) = self.line.get_or_init(|| (event, self.written_line(event)));
-        if *told == event { line.clone() } else { self.written_line(event) }
+        let (cached_event, line) = self.line.get_or_init(|| (event, self.encode_line(event)));
+        if *cached_event == event { line.clone() } else { self.encode_line(event) }
     }
 
-    fn written_line(&self, event: &str) -> Bytes {
-        object_json::event(event, &self.json()).into()
+    fn encode_line(&self, event: &str) -> Bytes {
+        object_json::encode_event(event, &self.json()).into()
     }
 
-    /// In its envelope; every stored kind has a message.
+    /// Returns the object in its protobuf envelope. Every stored kind has a message type.
     pub(crate) fn protobuf(&self) -> Bytes {
         self.protobuf.get_or_init(|| Bytes::from(protobuf::encode(&self.object).unwrap_or_default())).clone()
     }
 }
 
-/// What was asked for lately, in two halves: when the newer one is full it becomes the older one, and what was in that is dropped.
+/// Two generations of recently used objects. When the newer one fills up, it replaces the older
+/// one.
 #[derive(Default)]
-struct Kept {
-    newer: HashMap<Id, Arc<Decoded>>,
-    older: HashMap<Id, Arc<Decoded>>,
+struct CacheState {
+    newer: HashMap<CacheKey, Arc<DecodedObject>>,
+    older: HashMap<CacheKey, Arc<DecodedObject>>,
     /// Stored bytes of `newer`.
     bytes: usize,
-    /// Objects that are being committed, by where their stored bytes lie: the store hands the same bytes to its watchers, often before it
-    /// tells the writer of its success. Bounded by the requests that are under way.
-    coming: HashMap<usize, Coming>,
-    /// Versions that have a successor, the oldest first: watchers may still compare the two, later nobody will ask.
-    replaced: VecDeque<Id>,
+    /// Objects being committed, keyed by the address of their stored bytes. The store passes the
+    /// same buffer to watchers, often before it acknowledges the write. Bounded by the number of
+    /// in-flight requests.
+    pending: HashMap<usize, PendingEntry>,
+    /// Superseded versions, oldest first. Watchers need them briefly, to compare with their
+    /// successors.
+    replaced: VecDeque<CacheKey>,
 }
 
-/// Events are shown in two forms, so the group belongs to it.
-type Id = (Revision, Arc<str>, &'static str);
+/// Revision, key and API group. The group matters because Events are served in two forms.
+type CacheKey = (Revision, Arc<str>, &'static str);
 
-enum Coming {
-    Waiting(Value),
-    /// A watcher was faster than the writer.
-    Arrived(Arc<Decoded>),
+enum PendingEntry {
+    Uncommitted(Value),
+    /// A watcher saw the commit before the writer did.
+    Committed(Arc<DecodedObject>),
 }
 
-/// The most recent versions of objects.
+/// A cache of recently used object versions.
 #[derive(Default)]
-pub(crate) struct DecodedObjects(Mutex<Kept>);
+pub(crate) struct DecodeCache(Mutex<CacheState>);
 
-impl DecodedObjects {
-    /// The object of an entry.
-    pub(crate) fn get(&self, kind: &Kind, entry: &Entry) -> Outcome<Arc<Decoded>> {
-        if let Some(known) = self.known(kind, entry) {
-            return Ok(known);
+impl DecodeCache {
+    /// Returns the object of `entry`, decoding and caching it if necessary.
+    pub(crate) fn get(&self, kind: &Kind, entry: &Entry) -> ApiResult<Arc<DecodedObject>> {
+        if let Some(cached) = self.get_cached(kind, entry) {
+            return Ok(cached);
         }
-        // Requests that are small themselves come here too: a token, and each use of it, needs its Pod.
+        // Even a small request can decode a large object: every use of a token reads its Pod.
         let object = offload::compute(entry.value.len(), || keys::decode(kind, entry))?;
-        let decoded = Decoded::new(object, entry.value.len() + entry.key.len(), None);
-        self.keep((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
+        let decoded = DecodedObject::new(object, entry.value.len() + entry.key.len(), None);
+        self.insert((entry.mod_revision, entry.key.clone(), kind.group), &decoded);
         Ok(decoded)
     }
 
-    /// The same, if it need not be decoded.
-    pub(crate) fn known(&self, kind: &Kind, entry: &Entry) -> Option<Arc<Decoded>> {
+    /// Returns the object of `entry` only if it is cached.
+    pub(crate) fn get_cached(&self, kind: &Kind, entry: &Entry) -> Option<Arc<DecodedObject>> {
         let id = (entry.mod_revision, entry.key.clone(), kind.group);
         let size = entry.value.len() + entry.key.len();
-        let mut kept = self.lock();
-        if let Some(known) = kept.newer.get(&id) {
-            return Some(known.clone());
+        let mut state = self.lock();
+        if let Some(cached) = state.newer.get(&id) {
+            return Some(cached.clone());
         }
-        let decoded = match kept.older.remove(&id) {
-            Some(known) => known,
-            None => kept.coming.get_mut(&place(&entry.value))?.arrive(entry.mod_revision, size, &entry.value),
+        let decoded = match state.older.remove(&id) {
+            Some(cached) => cached,
+            None => state.pending.get_mut(&buffer_address(&entry.value))?.resolve(entry.mod_revision, size, &entry.value),
         };
-        let dropped = kept.insert(id, &decoded);
-        drop(kept);
-        drop(dropped);
+        let evicted = state.insert(id, &decoded);
+        drop(state);
+        drop(evicted);
         Some(decoded)
     }
 
-    /// The state before a change, with the revision of the change: for watchers to whom the object is gone. `now` is when a Pod was deleted
-    /// that went at once.
-    pub(crate) fn last(&self, kind: &Kind, previous: &Entry, change: &Change, now: Timestamp) -> Outcome<Arc<Decoded>> {
+    /// Returns the state before `change` with the change's revision, for a DELETED event. `now`
+    /// becomes the deletion time of a Pod that was removed immediately.
+    pub(crate) fn last_state(&self, kind: &Kind, previous: &Entry, change: &Change, now: Timestamp) -> ApiResult<Arc<DecodedObject>> {
         let id = (change.revision, previous.key.clone(), kind.group);
-        // Nearly all changes that watchers see so are deletions, and all watchers do. Otherwise the name belongs to the state after the
-        // change.
-        let shared = change.entry.is_none();
-        if let Some(known) = self.lock().newer.get(&id).filter(|_| shared) {
-            return Ok(known.clone());
+        // A real deletion is the common case and looks the same to all watchers, so it is cached.
+        // For any other change, this cache key belongs to the new state.
+        let is_deletion = change.entry.is_none();
+        if let Some(cached) = self.lock().newer.get(&id).filter(|_| is_deletion) {
+            return Ok(cached.clone());
         }
         let mut object = self.peek(kind, previous)?;
-        if shared {
+        if is_deletion {
             deletion::mark_removed(kind, &mut object, now);
         }
-        let decoded = finished(object, change.revision, previous.value.len() + previous.key.len(), None);
-        if shared {
-            self.keep(id.clone(), &decoded);
-            // Or thousands that are collected would drive out those that run.
-            let dropped = [(previous.mod_revision, previous.key.clone(), kind.group), id].map(|gone| self.lock().replace(gone));
-            drop(dropped);
+        let decoded = with_revision(object, change.revision, previous.value.len() + previous.key.len(), None);
+        if is_deletion {
+            self.insert(id.clone(), &decoded);
+            // Otherwise thousands of garbage-collected Pods would evict the running ones.
+            let evicted = [(previous.mod_revision, previous.key.clone(), kind.group), id].map(|deleted| self.lock().mark_superseded(deleted));
+            drop(evicted);
         }
         Ok(decoded)
     }
 
-    /// The object of an entry, without a place among the kept ones if it has none: for lists, which would drive out what watchers are about
-    /// to need.
-    pub(crate) fn peek(&self, kind: &Kind, entry: &Entry) -> Outcome<Value> {
+    /// Returns the object of `entry` without caching it. Lists use this to avoid evicting objects
+    /// that watchers need.
+    pub(crate) fn peek(&self, kind: &Kind, entry: &Entry) -> ApiResult<Value> {
         let id = (entry.mod_revision, entry.key.clone(), kind.group);
-        let known = {
-            let kept = self.lock();
-            kept.newer.get(&id).or_else(|| kept.older.get(&id)).cloned()
+        let cached = {
+            let state = self.lock();
+            state.newer.get(&id).or_else(|| state.older.get(&id)).cloned()
         };
-        known.map_or_else(|| keys::decode(kind, entry), |known| Ok(known.object.clone()))
+        cached.map_or_else(|| keys::decode(kind, entry), |cached| Ok(cached.object.clone()))
     }
 
-    /// An object that is about to be stored as `value`, so that nobody has to decode it again. `object`: as `keys::decode` would read it,
-    /// but for its resourceVersion.
-    pub(crate) fn announce<'a>(&'a self, kind: &'a Kind, value: &Bytes, object: Value) -> Announced<'a> {
+    /// Registers an object that is about to be stored as `value`, so that it need not be decoded
+    /// again. Apart from its resourceVersion, `object` must equal the result of `keys::decode`.
+    pub(crate) fn begin_write<'a>(&'a self, kind: &'a Kind, value: &Bytes, object: Value) -> PendingObject<'a> {
         let replaces = meta::resource_version(&object).parse().ok();
-        // Leases and Events are written far more often than anybody looks at them. And nobody has to answer a new object that has no
-        // status: who watches all gets its stored bytes.
-        let aside = if keys::relaxed(kind) || (replaces.is_none() && kind.subresource("status").is_none()) {
+        // Skip caching for Leases and Events, which are rarely read, and for new objects without a
+        // status, which no controller will update. Unfiltered watchers use the stored bytes.
+        let uncached = if keys::is_relaxed(kind) || (replaces.is_none() && kind.subresource("status").is_none()) {
             Some(object)
         } else {
-            self.lock().coming.insert(place(value), Coming::Waiting(object));
+            self.lock().pending.insert(buffer_address(value), PendingEntry::Uncommitted(object));
             None
         };
-        Announced { objects: self, kind, value: value.clone(), replaces, aside }
+        PendingObject { cache: self, kind, value: value.clone(), replaces, uncached }
     }
 
-    /// Drops what nobody has asked for since the call before the last one.
-    pub(crate) fn age(&self) {
-        let mut kept = self.lock();
-        let dropped = kept.turn();
-        let Kept { older, replaced, .. } = &mut *kept;
+    /// Evicts objects that have not been used since the previous call.
+    pub(crate) fn evict_unused(&self) {
+        let mut state = self.lock();
+        let evicted = state.rotate();
+        let CacheState { older, replaced, .. } = &mut *state;
         replaced.retain(|id| older.contains_key(id));
-        drop(kept);
-        drop(dropped);
+        drop(state);
+        drop(evicted);
     }
 
-    fn keep(&self, id: Id, decoded: &Arc<Decoded>) {
-        let dropped = self.lock().insert(id, decoded);
-        // Thousands of small allocations: not while others wait for the lock.
-        drop(dropped);
+    fn insert(&self, id: CacheKey, decoded: &Arc<DecodedObject>) {
+        let evicted = self.lock().insert(id, decoded);
+        // Free thousands of small allocations outside the lock.
+        drop(evicted);
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Kept> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, CacheState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Bytes that two holders share lie at one place, and nothing else lies there while one of them holds them.
-fn place(value: &Bytes) -> usize {
+/// Identifies a shared buffer by its address, which is unique while the buffer is alive.
+fn buffer_address(value: &Bytes) -> usize {
     value.as_ptr() as usize
 }
 
-impl Kept {
-    /// Out: what is to be dropped, once the lock is released.
+impl CacheState {
+    /// Caches an object. Returns the evicted ones, to be dropped after the lock is released.
     #[must_use]
-    fn insert(&mut self, id: Id, decoded: &Arc<Decoded>) -> HashMap<Id, Arc<Decoded>> {
-        if decoded.size > DECODED_OBJECT_BYTES {
+    fn insert(&mut self, id: CacheKey, decoded: &Arc<DecodedObject>) -> HashMap<CacheKey, Arc<DecodedObject>> {
+        if decoded.size > MAX_CACHED_OBJECT_BYTES {
             return HashMap::new();
         }
         if self.newer.insert(id, decoded.clone()).is_none() {
             self.bytes += decoded.size;
         }
-        if self.bytes > DECODED_BYTES / 2 { self.turn() } else { HashMap::new() }
+        if self.bytes > CACHE_CAPACITY_BYTES / 2 { self.rotate() } else { HashMap::new() }
     }
 
-    /// Out: what is to be dropped, once the lock is released.
+    /// Marks a version as superseded. Returns an evicted one, to be dropped after the lock is
+    /// released.
     #[must_use]
-    fn replace(&mut self, id: Id) -> Option<Arc<Decoded>> {
+    fn mark_superseded(&mut self, id: CacheKey) -> Option<Arc<DecodedObject>> {
         self.replaced.push_back(id);
-        if self.replaced.len() <= DECODED_REPLACED {
+        if self.replaced.len() <= MAX_SUPERSEDED_VERSIONS {
             return None;
         }
         let id = self.replaced.pop_front()?;
@@ -245,72 +248,72 @@ impl Kept {
     }
 
     #[must_use]
-    fn turn(&mut self) -> HashMap<Id, Arc<Decoded>> {
+    fn rotate(&mut self) -> HashMap<CacheKey, Arc<DecodedObject>> {
         self.bytes = 0;
         std::mem::replace(&mut self.older, std::mem::take(&mut self.newer))
     }
 }
 
-impl Coming {
-    fn arrive(&mut self, revision: Revision, size: usize, value: &Bytes) -> Arc<Decoded> {
+impl PendingEntry {
+    fn resolve(&mut self, revision: Revision, size: usize, value: &Bytes) -> Arc<DecodedObject> {
         let decoded = match self {
-            Coming::Arrived(decoded) => return decoded.clone(),
-            Coming::Waiting(object) => finished(std::mem::take(object), revision, size, Some(value)),
+            PendingEntry::Committed(decoded) => return decoded.clone(),
+            PendingEntry::Uncommitted(object) => with_revision(std::mem::take(object), revision, size, Some(value)),
         };
-        *self = Coming::Arrived(decoded.clone());
+        *self = PendingEntry::Committed(decoded.clone());
         decoded
     }
 }
 
-/// `value`: the bytes that it was stored as.
-fn finished(mut object: Value, revision: Revision, size: usize, value: Option<&Bytes>) -> Arc<Decoded> {
+/// Sets the revision and wraps the object. `value` is its stored encoding.
+fn with_revision(mut object: Value, revision: Revision, size: usize, value: Option<&Bytes>) -> Arc<DecodedObject> {
     keys::set_revision(&mut object, revision);
     // Events of events.k8s.io are stored in the form of the core group.
     let stored = value.filter(|_| !events::is_events(&object)).map(|value| (value.clone(), revision));
-    Decoded::new(object, size, stored)
+    DecodedObject::new(object, size, stored)
 }
 
-/// A write under way. One that is given up, or whose request is, leaves nothing behind.
-pub(crate) struct Announced<'a> {
-    objects: &'a DecodedObjects,
+/// An object whose write is in flight. Dropping it removes it from the cache.
+pub(crate) struct PendingObject<'a> {
+    cache: &'a DecodeCache,
     kind: &'a Kind,
-    /// Held so that no other bytes come to lie at the same place.
+    /// Keeps the buffer alive, so that its address is not reused.
     value: Bytes,
-    /// The version that the object had.
+    /// The revision that this write replaces.
     replaces: Option<Revision>,
-    /// The object, where it is not kept.
-    aside: Option<Value>,
+    /// Holds the object if it will not be cached.
+    uncached: Option<Value>,
 }
 
-impl Announced<'_> {
-    /// The write has been committed.
-    pub(crate) fn stored(mut self, key: &str, revision: Revision) -> Arc<Decoded> {
+impl PendingObject<'_> {
+    /// Records that the write was committed and returns the stored object.
+    pub(crate) fn confirm(mut self, key: &str, revision: Revision) -> Arc<DecodedObject> {
         let size = self.value.len() + key.len();
-        let decoded = match self.aside.take() {
-            Some(object) => finished(object, revision, size, Some(&self.value)),
-            None => self.keep(key, revision, size),
+        let decoded = match self.uncached.take() {
+            Some(object) => with_revision(object, revision, size, Some(&self.value)),
+            None => self.insert(key, revision, size),
         };
-        // Decoding costs as much as the write, so that development builds do it for some.
+        // Decoding costs as much as the write, so debug builds check only a sample.
         debug_assert!(
-            !revision.is_multiple_of(CHECKED_REVISIONS) || keys::relaxed(self.kind) || self.decode(key, revision) == decoded.object,
-            "what is remembered of {key} is not what is stored"
+            !revision.is_multiple_of(DEBUG_CHECK_INTERVAL) || keys::is_relaxed(self.kind) || self.decode(key, revision) == decoded.object,
+            "cached object {key} differs from the stored one"
         );
         decoded
     }
 
-    fn keep(&self, key: &str, revision: Revision, size: usize) -> Arc<Decoded> {
-        let mut kept = self.objects.lock();
-        let coming = kept.coming.remove(&place(&self.value));
-        let decoded = match coming {
-            Some(mut coming) => coming.arrive(revision, size, &self.value),
-            // Not to be expected: only this value takes it out.
-            None => finished(self.decode(key, revision), revision, size, None),
+    fn insert(&self, key: &str, revision: Revision, size: usize) -> Arc<DecodedObject> {
+        let mut state = self.cache.lock();
+        let pending = state.pending.remove(&buffer_address(&self.value));
+        let decoded = match pending {
+            Some(mut pending) => pending.resolve(revision, size, &self.value),
+            // Should be unreachable: only this guard removes the entry.
+            None => with_revision(self.decode(key, revision), revision, size, None),
         };
-        let key_of_all: Arc<str> = key.into();
-        let dropped = kept.insert((revision, Arc::clone(&key_of_all), self.kind.group), &decoded);
-        let replaced = self.replaces.and_then(|revision| kept.replace((revision, key_of_all, self.kind.group)));
-        drop(kept);
-        drop((dropped, replaced));
+        let shared_key: Arc<str> = key.into();
+        let evicted = state.insert((revision, Arc::clone(&shared_key), self.kind.group), &decoded);
+        let replaced = self.replaces.and_then(|revision| state.mark_superseded((revision, shared_key, self.kind.group)));
+        drop(state);
+        drop((evicted, replaced));
         decoded
     }
 
@@ -319,23 +322,23 @@ impl Announced<'_> {
         keys::decode(self.kind, &entry).unwrap_or_default()
     }
 
-    /// The write was refused: the object as it was announced.
-    pub(crate) fn refused(mut self) -> Value {
-        if let Some(object) = self.aside.take() {
+    /// Takes the object back after a failed write.
+    pub(crate) fn into_object(mut self) -> Value {
+        if let Some(object) = self.uncached.take() {
             return object;
         }
-        match self.objects.lock().coming.remove(&place(&self.value)) {
-            Some(Coming::Waiting(object)) => object,
-            // Nobody can have seen what was not stored.
-            Some(Coming::Arrived(decoded)) => decoded.object.clone(),
+        match self.cache.lock().pending.remove(&buffer_address(&self.value)) {
+            Some(PendingEntry::Uncommitted(object)) => object,
+            // Should be unreachable: watchers cannot observe a failed write.
+            Some(PendingEntry::Committed(decoded)) => decoded.object.clone(),
             None => Value::Null,
         }
     }
 }
 
-impl Drop for Announced<'_> {
+impl Drop for PendingObject<'_> {
     fn drop(&mut self) {
-        self.objects.lock().coming.remove(&place(&self.value));
+        self.cache.lock().pending.remove(&buffer_address(&self.value));
     }
 }
 
@@ -352,82 +355,82 @@ mod tests {
     }
 
     #[test]
-    fn shared_and_bounded() {
+    fn shares_objects_within_size_limit() {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
-        let objects = DecodedObjects::default();
-        let first = objects.get(kind, &entry(1, 10)).unwrap();
-        assert!(Arc::ptr_eq(&first, &objects.get(kind, &entry(1, 10)).unwrap()));
+        let cache = DecodeCache::default();
+        let first = cache.get(kind, &entry(1, 10)).unwrap();
+        assert!(Arc::ptr_eq(&first, &cache.get(kind, &entry(1, 10)).unwrap()));
         assert_eq!(first.object["metadata"]["resourceVersion"], "1");
         assert_eq!(serde_json::from_slice::<Value>(&first.json()).unwrap(), first.object);
-        objects.get(kind, &entry(2, DECODED_OBJECT_BYTES)).unwrap();
-        assert_eq!(objects.lock().newer.len(), 1, "too large to keep");
+        cache.get(kind, &entry(2, MAX_CACHED_OBJECT_BYTES)).unwrap();
+        assert_eq!(cache.lock().newer.len(), 1, "oversized objects are not cached");
         for revision in 3..100 {
-            objects.get(kind, &entry(revision, DECODED_OBJECT_BYTES - 100)).unwrap();
-            objects.get(kind, &entry(3, DECODED_OBJECT_BYTES - 100)).unwrap();
+            cache.get(kind, &entry(revision, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
+            cache.get(kind, &entry(3, MAX_CACHED_OBJECT_BYTES - 100)).unwrap();
         }
-        let sizes = |half: &HashMap<Id, Arc<Decoded>>| half.values().map(|decoded| decoded.size).sum::<usize>();
+        let sizes = |generation: &HashMap<CacheKey, Arc<DecodedObject>>| generation.values().map(|decoded| decoded.size).sum::<usize>();
         {
-            let kept = objects.lock();
-            assert!(sizes(&kept.newer) + sizes(&kept.older) <= DECODED_BYTES + DECODED_OBJECT_BYTES);
-            assert_eq!(kept.bytes, sizes(&kept.newer));
-            let has = |wanted| kept.newer.keys().chain(kept.older.keys()).any(|(revision, _, _)| *revision == wanted);
-            assert!(has(3) && has(99) && !has(1) && !has(4), "what is asked for again stays");
+            let state = cache.lock();
+            assert!(sizes(&state.newer) + sizes(&state.older) <= CACHE_CAPACITY_BYTES + MAX_CACHED_OBJECT_BYTES);
+            assert_eq!(state.bytes, sizes(&state.newer));
+            let has = |target| state.newer.keys().chain(state.older.keys()).any(|(revision, _, _)| *revision == target);
+            assert!(has(3) && has(99) && !has(1) && !has(4), "recently used objects stay cached");
         }
-        objects.age();
-        objects.age();
-        let kept = objects.lock();
-        assert_eq!((kept.newer.len(), kept.older.len(), kept.bytes), (0, 0, 0));
+        cache.evict_unused();
+        cache.evict_unused();
+        let state = cache.lock();
+        assert_eq!((state.newer.len(), state.older.len(), state.bytes), (0, 0, 0));
     }
 
     #[test]
-    fn a_deletion_is_the_same_for_all_and_another_change_is_not() {
+    fn caches_last_state_only_for_deletions() {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
-        let objects = DecodedObjects::default();
+        let cache = DecodeCache::default();
         let (before, after) = (entry(1, 10), entry(2, 20));
         let mut change = Change { revision: 2, key: before.key.clone(), entry: Some(after.clone()), previous: Some(before.clone()) };
-        let new = objects.get(kind, &after).unwrap();
-        // Whoever selects the old state only.
-        let old = objects.last(kind, &before, &change, Timestamp::UNIX_EPOCH).unwrap();
+        let new = cache.get(kind, &after).unwrap();
+        // The view of a watcher whose selector matches only the old state.
+        let old = cache.last_state(kind, &before, &change, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(
             (old.object["data"]["x"].as_str(), &old.object["metadata"]["resourceVersion"]),
             (Some("y".repeat(10).as_str()), &json!("2"))
         );
-        assert!(Arc::ptr_eq(&new, &objects.get(kind, &after).unwrap()), "the new state is still known as itself");
+        assert!(Arc::ptr_eq(&new, &cache.get(kind, &after).unwrap()), "the new state is still cached");
         change = Change { revision: 3, key: before.key.clone(), entry: None, previous: Some(after.clone()) };
-        let gone = objects.last(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
-        assert_eq!((&gone.object["data"], &gone.object["metadata"]["resourceVersion"]), (&new.object["data"], &json!("3")));
-        assert!(Arc::ptr_eq(&gone, &objects.last(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()));
+        let deleted = cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!((&deleted.object["data"], &deleted.object["metadata"]["resourceVersion"]), (&new.object["data"], &json!("3")));
+        assert!(Arc::ptr_eq(&deleted, &cache.last_state(kind, &after, &change, Timestamp::UNIX_EPOCH).unwrap()));
     }
 
     #[test]
-    fn a_new_object_is_kept_if_somebody_will_write_its_status() {
-        for (plural, is_kept) in [("configmaps", false), ("events", false), ("pods", true)] {
-            let (kind, objects, written) = (kinds::by_resource("", "v1", plural).unwrap(), DecodedObjects::default(), entry(7, 10));
-            let answer = objects.announce(kind, &written.value, json!({"metadata": {"name": "a"}})).stored(&written.key, 7);
-            assert_eq!((meta::resource_version(&answer.object), objects.known(kind, &written).is_some()), ("7", is_kept), "{plural}");
+    fn caches_new_objects_only_if_they_have_a_status() {
+        for (plural, is_cached) in [("configmaps", false), ("events", false), ("pods", true)] {
+            let (kind, cache, new_entry) = (kinds::by_resource("", "v1", plural).unwrap(), DecodeCache::default(), entry(7, 10));
+            let decoded = cache.begin_write(kind, &new_entry.value, json!({"metadata": {"name": "a"}})).confirm(&new_entry.key, 7);
+            assert_eq!((meta::resource_version(&decoded.object), cache.get_cached(kind, &new_entry).is_some()), ("7", is_cached), "{plural}");
         }
     }
 
     #[test]
-    fn what_is_written_is_not_decoded_again() {
+    fn written_objects_are_not_decoded_again() {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
-        let objects = DecodedObjects::default();
-        let written = entry(7, 10);
-        let object = || keys::decode(kind, &Entry { mod_revision: 0, ..written.clone() }).unwrap();
-        // A watcher before the writer, and after it.
-        let announced = objects.announce(kind, &written.value, object());
-        let seen = objects.get(kind, &written).unwrap();
-        assert!(Arc::ptr_eq(&seen, &announced.stored(&written.key, 7)));
+        let cache = DecodeCache::default();
+        let new_entry = entry(7, 10);
+        let object = || keys::decode(kind, &Entry { mod_revision: 0, ..new_entry.clone() }).unwrap();
+        // The watcher may read the object before or after the writer is acknowledged.
+        let pending = cache.begin_write(kind, &new_entry.value, object());
+        let seen = cache.get(kind, &new_entry).unwrap();
+        assert!(Arc::ptr_eq(&seen, &pending.confirm(&new_entry.key, 7)));
         assert_eq!(seen.object["metadata"]["resourceVersion"], "7");
         let next = entry(8, 10);
-        let stored = objects.announce(kind, &next.value, object()).stored(&next.key, 8);
-        assert!(Arc::ptr_eq(&stored, &objects.get(kind, &next).unwrap()));
-        // Refused, and forgotten.
-        let lost = entry(9, 10);
-        assert_eq!(objects.announce(kind, &lost.value, object()).refused(), object());
-        drop(objects.announce(kind, &lost.value, object()));
-        let kept = objects.lock();
-        assert_eq!(kept.coming.len(), 0);
-        assert_eq!(kept.bytes, kept.newer.values().map(|decoded| decoded.size).sum::<usize>());
+        let stored = cache.begin_write(kind, &next.value, object()).confirm(&next.key, 8);
+        assert!(Arc::ptr_eq(&stored, &cache.get(kind, &next).unwrap()));
+        // Failed and abandoned writes leave nothing behind.
+        let failed = entry(9, 10);
+        assert_eq!(cache.begin_write(kind, &failed.value, object()).into_object(), object());
+        drop(cache.begin_write(kind, &failed.value, object()));
+        let state = cache.lock();
+        assert_eq!(state.pending.len(), 0);
+        assert_eq!(state.bytes, state.newer.values().map(|decoded| decoded.size).sum::<usize>());
     }
 }

@@ -1,14 +1,14 @@
-//! Continue tokens of paged lists (spec/api.md 6.3).
+//! Encodes the continue tokens of paginated lists (spec/api.md 6.3).
 //!
-//! In: the snapshot revision and the next key inside the collection. Out: opaque text, and back. Never: a key outside the collection the
-//! token is used on.
+//! A token holds the snapshot revision and the next key. The key is relative, so it cannot address
+//! anything outside the collection.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use piecework_api::{decode::not_base64, status::Status};
+use piecework_api::{decode::format_base64_error, status::Status};
 use piecework_store::Revision;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Outcome;
+use crate::error::ApiResult;
 
 const VERSION: &str = "meta.k8s.io/v1";
 
@@ -32,18 +32,18 @@ impl ContinueToken {
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(self).unwrap_or_default())
     }
 
-    pub(crate) fn decode(text: &str) -> Outcome<Self> {
-        let refused = |why: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {why}"));
-        let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|error| refused(&not_base64(text, &error)))?;
-        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|error| refused(&error.to_string()))?;
+    pub(crate) fn decode(text: &str) -> ApiResult<Self> {
+        let invalid = |reason: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"));
+        let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|error| invalid(&format_base64_error(text, &error)))?;
+        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|error| invalid(&error.to_string()))?;
         if token.v != VERSION {
-            return Err(refused(&format!("server does not recognize this encoded version {}", token.v)).into());
+            return Err(invalid(&format!("server does not recognize this encoded version {}", token.v)).into());
         }
         if token.start.is_empty() {
-            return Err(refused("encoded start key empty (version meta.k8s.io/v1)").into());
+            return Err(invalid("encoded start key empty (version meta.k8s.io/v1)").into());
         }
         if token.start.split('/').any(|part| part == "..") {
-            return Err(refused(&token.start).into());
+            return Err(invalid(&token.start).into());
         }
         Ok(token)
     }
@@ -55,18 +55,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trip_and_refusals() {
+    fn round_trips_and_rejects_invalid_tokens() {
         let token = ContinueToken::new(7, "default/pi");
         assert_eq!(ContinueToken::decode(&token.encode()).unwrap(), token);
-        for (bad, why) in [
+        for (bad, reason) in [
             ("!!", "illegal base64 data at input byte 0"),
             ("e30", "server does not recognize this encoded version "),
             (&URL_SAFE_NO_PAD.encode(r#"{"v":"x","rv":1,"start":"a"}"#), "server does not recognize this encoded version x"),
             (&URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v1","rv":1}"#), "encoded start key empty (version meta.k8s.io/v1)"),
             (&ContinueToken::new(1, "../x").encode(), "../x"),
         ] {
-            let refused = ContinueToken::decode(bad).unwrap_err().to_string();
-            assert_eq!(refused, format!("invalid continue token: continue key is not valid: {why}"), "{bad}");
+            let error = ContinueToken::decode(bad).unwrap_err().to_string();
+            assert_eq!(error, format!("invalid continue token: continue key is not valid: {reason}"), "{bad}");
         }
         assert!(ContinueToken::decode("").is_err());
     }

@@ -1,6 +1,4 @@
-//! ListOptions of lists and watches (spec/api.md 6.3, 6.4, 6.5).
-//!
-//! In: the query. Out: checked options with parsed selectors. Never: an invalid combination let through.
+//! Parses and validates the ListOptions of lists and watches (spec/api.md 6.3, 6.4, 6.5).
 
 use std::collections::BTreeSet;
 
@@ -13,7 +11,7 @@ use piecework_json::{Value, fields_of};
 use piecework_store::Revision;
 
 use super::{continue_token::ContinueToken, prefilter::Prefilter, revisions};
-use crate::{error::Outcome, request::query::Query};
+use crate::{error::ApiResult, request::query::Query};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -32,7 +30,7 @@ pub(crate) struct ListOptions {
     pub(crate) labels: LabelSelector,
     pub(crate) fields: FieldSelector,
     pub(crate) prefilter: Prefilter,
-    /// None: not given (or empty).
+    /// `None` if absent or empty.
     pub(crate) revision: Option<Revision>,
     pub(crate) version_match: Option<VersionMatch>,
     /// 0: no limit.
@@ -52,45 +50,46 @@ impl ListOptions {
         self.labels.matches(object["metadata"]["labels"].as_object()) && self.fields.matches(kind, object)
     }
 
-    /// The same from the text of an object that has all its defaults and is no Event. Only what the selectors read is decoded.
-    pub(crate) fn matches_text(&self, kind: &Kind, text: &[u8]) -> Option<bool> {
+    /// Like `matches`, but decodes only the fields that the selectors read. `text` must be a fully
+    /// defaulted object other than an Event.
+    pub(crate) fn matches_raw(&self, kind: &Kind, text: &[u8]) -> Option<bool> {
         let labels = Some("/metadata/labels").filter(|_| !self.labels.requirements.is_empty());
         let pointers: BTreeSet<&str> = self.fields.pointers(kind).chain(labels).collect();
         let (text, mut parts) = (str::from_utf8(text).ok()?, Value::Null);
         for pointer in pointers {
             let names = || pointer.split('/').skip(1);
-            let field = |object, name| fields_of(object).find(|(found, _)| *found == name).map(|(_, value)| value);
+            let field = |object, name| fields_of(object).find(|(key, _)| *key == name).map(|(_, value)| value);
             if let Some(part) = names().try_fold(text, field) {
-                *names().fold(&mut parts, |place, name| &mut place[name]) = piecework_json::from_slice(part.as_bytes()).ok()?;
+                *names().fold(&mut parts, |parent, name| &mut parent[name]) = piecework_json::from_slice(part.as_bytes()).ok()?;
             }
         }
         Some(self.matches(kind, &parts))
     }
 }
 
-pub(crate) fn read(query: &Query, kind: &Kind, purpose: Purpose) -> Outcome<ListOptions> {
+pub(crate) fn parse(query: &Query, kind: &Kind, purpose: Purpose) -> ApiResult<ListOptions> {
     let mut options = ListOptions { bookmarks: query.flag("allowWatchBookmarks"), ..ListOptions::default() };
-    if let Some(text) = query.text("labelSelector") {
+    if let Some(text) = query.non_empty("labelSelector") {
         options.labels = LabelSelector::parse(text)?;
     }
-    if let Some(text) = query.text("fieldSelector") {
+    if let Some(text) = query.non_empty("fieldSelector") {
         options.fields = FieldSelector::parse(kind, text)?;
     }
     options.prefilter = Prefilter::new(&options.labels, &options.fields);
-    if let Some(text) = query.text("resourceVersion") {
+    if let Some(text) = query.non_empty("resourceVersion") {
         options.revision = Some(revisions::parse(text)?);
     }
     options.limit = query.integer("limit")?.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(0);
     options.timeout_seconds =
         query.integer("timeoutSeconds")?.and_then(|seconds| u64::try_from(seconds).ok()).filter(|seconds| *seconds > 0);
     options.send_initial_events = query.boolean("sendInitialEvents");
-    let version_match = query.text("resourceVersionMatch");
+    let version_match = query.non_empty("resourceVersionMatch");
     options.version_match = match version_match {
         Some("NotOlderThan") => Some(VersionMatch::NotOlderThan),
         Some("Exact") => Some(VersionMatch::Exact),
         _ => None,
     };
-    let token = query.text("continue");
+    let token = query.non_empty("continue");
     let mut errors = Vec::new();
     match purpose {
         Purpose::List => check_list(&options, version_match, token.is_some(), &mut errors),
@@ -154,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_of_an_object_matches_as_the_object_does() {
+    fn raw_and_decoded_matching_agree() {
         let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
         let pod = json!({
             "metadata": {"annotations": {"status": "\"phase\":\"Failed\""}, "labels": {"phase": "Failed"}, "name": "p"},
@@ -169,9 +168,9 @@ mod tests {
             ("labelSelector=phase,!app&fieldSelector=metadata.name!=q", true),
             ("labelSelector=phase!=Failed", false),
         ] {
-            let options = read(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
-            let of_text = options.matches_text(kind, &crate::storage::keys::encode(&pod));
-            assert_eq!((of_text, options.matches(kind, &pod)), (Some(expected), expected), "{query}");
+            let options = parse(&Query::parse(Some(query)), kind, Purpose::List).unwrap();
+            let raw_result = options.matches_raw(kind, &crate::storage::keys::encode(&pod));
+            assert_eq!((raw_result, options.matches(kind, &pod)), (Some(expected), expected), "{query}");
         }
     }
 }

@@ -7,16 +7,17 @@ use piecework_api::{
     status::Status,
 };
 
-use super::{Storage, cache::Decoded, keys};
-use crate::error::Outcome;
+use super::{Storage, cache::DecodedObject, keys};
+use crate::error::ApiResult;
 
-/// The object now; 404 when there is none.
-pub(crate) async fn stored(storage: &Storage, kind: &Kind, namespace: Option<&str>, name: &str) -> Outcome<Arc<Decoded>> {
+/// Returns the current object, or fails with 404.
+pub(crate) async fn get_object(storage: &Storage, kind: &Kind, namespace: Option<&str>, name: &str) -> ApiResult<Arc<DecodedObject>> {
     find(storage, kind, namespace, name).await?.ok_or_else(|| Status::not_found(kind, name).into())
 }
 
-/// The object now, if there is one. The name may come from a body: only what can be one segment of a key is looked up.
-pub(crate) async fn find(storage: &Storage, kind: &Kind, namespace: Option<&str>, name: &str) -> Outcome<Option<Arc<Decoded>>> {
+/// Returns the current object if it exists. `name` may come from a request body, so anything but a
+/// single key segment is treated as not found.
+pub(crate) async fn find(storage: &Storage, kind: &Kind, namespace: Option<&str>, name: &str) -> ApiResult<Option<Arc<DecodedObject>>> {
     if name.is_empty() || name.contains('/') {
         return Ok(None);
     }
@@ -24,8 +25,8 @@ pub(crate) async fn find(storage: &Storage, kind: &Kind, namespace: Option<&str>
     entry.map(|entry| storage.decoded.get(kind, &entry)).transpose()
 }
 
-/// All objects of a kind in a namespace (or cluster-wide).
-pub(crate) async fn all(storage: &Storage, api_version: &str, kind: &str, namespace: Option<&str>) -> Outcome<Vec<Arc<Decoded>>> {
+/// Returns all objects of a kind in a namespace, or cluster-wide.
+pub(crate) async fn list_objects(storage: &Storage, api_version: &str, kind: &str, namespace: Option<&str>) -> ApiResult<Vec<Arc<DecodedObject>>> {
     let Some(kind) = kinds::by_kind(api_version, kind) else { return Ok(Vec::new()) };
     let page = storage.store.list(&keys::collection(kind, namespace), None, 0, None).await?;
     page.entries.iter().map(|entry| storage.decoded.get(kind, entry)).collect()

@@ -23,35 +23,35 @@ use piecework_api::strategy;
 use piecework_store::{Revision, Store};
 use tokio::sync::Semaphore;
 
-use self::{cache::DecodedObjects, capacity::MemoryLimit, removal_times::RemovalTimes};
-use crate::{clock::Clock, error::Outcome};
+use self::{cache::DecodeCache, capacity::MemoryLimit, removal_times::RemovalTimes};
+use crate::{clock::Clock, error::ApiResult};
 
 /// The store and the state derived from it.
 pub(crate) struct Storage {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) clock: Clock,
-    pub(crate) decoded: DecodedObjects,
+    pub(crate) decoded: DecodeCache,
     /// Overrides the default limit on stored bytes.
     pub(crate) store_limit: OnceLock<usize>,
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
     /// The store revision at startup. Older entries may lack this version's defaults.
-    began_at: Revision,
+    startup_revision: Revision,
     removal_times: RemovalTimes,
     /// Bounds the reads that wait for a future revision.
     revision_waiters: Semaphore,
 }
 
 impl Storage {
-    pub(crate) async fn open(store: Arc<dyn Store>, clock: Clock) -> Outcome<Self> {
+    pub(crate) async fn open(store: Arc<dyn Store>, clock: Clock) -> ApiResult<Self> {
         Ok(Storage {
-            began_at: store.revision().await?,
+            startup_revision: store.revision().await?,
             store,
             clock,
-            decoded: DecodedObjects::default(),
+            decoded: DecodeCache::default(),
             store_limit: OnceLock::new(),
             memory_limit: OnceLock::new(),
             removal_times: RemovalTimes::default(),
-            revision_waiters: Semaphore::new(revisions::WAITING_FOR_REVISIONS),
+            revision_waiters: Semaphore::new(revisions::MAX_REVISION_WAITERS),
         })
     }
 
@@ -66,6 +66,6 @@ impl Storage {
 
     /// Returns the time of the removal that was committed at `revision`.
     pub(crate) fn removed_at(&self, revision: Revision) -> Timestamp {
-        self.removal_times.of(revision, self.now())
+        self.removal_times.get_or_record(revision, self.now())
     }
 }

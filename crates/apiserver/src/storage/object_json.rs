@@ -1,52 +1,53 @@
-//! An object or a list as upstream writes it: what it is comes first. People read it so, and parsers that choose by the kind need not go
-//! back.
+//! Serializes objects as JSON with `kind`, `apiVersion` and `metadata` first, as upstream does.
 //!
-//! In: a value. Out: its JSON. Never: a copy of the value; bytes with room to spare.
+//! That order is easier to read and lets parsers dispatch on the kind without backtracking.
 
 use std::cell::RefCell;
 
 use bytes::Bytes;
 use piecework_json::{Map, Value, fields_of, write_object};
 
-/// Room that each thread keeps for writing objects.
-const KEPT_SCRATCH_BYTES: usize = 64 << 10;
+/// Capacity retained by each thread's serialization buffer.
+const SCRATCH_CAPACITY_BYTES: usize = 64 << 10;
 
-/// Adds it as clients get it.
+/// Appends `object` as it is sent to clients.
 pub(crate) fn write(out: &mut Vec<u8>, object: &Value) {
-    in_order(out, object, |out, _, value| value.write(out));
+    write_ordered(out, object, |out, _, value| value.write(out));
 }
 
-/// The same with the end of a line.
-pub(crate) fn line(object: &Value) -> Bytes {
-    exactly(|out| {
+/// Returns `object` as newline-terminated JSON.
+pub(crate) fn encode_line(object: &Value) -> Bytes {
+    with_scratch_buffer(|out| {
         write(out, object);
         out.push(b'\n');
     })
 }
 
-/// `{"type":…,"object":…}` and the end of the line, from the line of the object.
-pub(crate) fn event(event: &str, object: &[u8]) -> Vec<u8> {
+/// Wraps an object's JSON in the newline-terminated watch event `{"type":…,"object":…}`.
+pub(crate) fn encode_event(event: &str, object: &[u8]) -> Vec<u8> {
     [b"{\"type\":\"", event.as_bytes(), b"\",\"object\":", object.trim_ascii_end(), b"}\n"].concat()
 }
 
-/// An object, and what `unversioned` has written for it.
+/// The previous version of an object and its output from `encode_unversioned`.
 #[derive(Clone, Copy)]
-pub(crate) struct Earlier<'a> {
+pub(crate) struct PreviousVersion<'a> {
     pub(crate) object: &'a Value,
     pub(crate) text: &'a [u8],
 }
 
-/// As it is stored: without its resourceVersion. What it shares with an `earlier` version is copied from that text: most writes leave the
-/// specification alone, which lies in dozens of places that the processor has long forgotten.
-pub(crate) fn unversioned(object: &Value, earlier: Option<Earlier<'_>>) -> Bytes {
-    // Fields that both have come in the same order.
-    let mut texts = earlier.into_iter().filter_map(|earlier| str::from_utf8(earlier.text).ok()).flat_map(fields_of);
+/// Encodes `object` for storage, without its resourceVersion.
+///
+/// Top-level fields shared with the `previous` version are copied from its text. Most writes leave
+/// the spec unchanged, and serializing it would cause many CPU cache misses.
+pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersion<'_>>) -> Bytes {
+    // Common fields appear in the same order in both versions.
+    let mut raw_fields = previous.into_iter().filter_map(|previous| str::from_utf8(previous.text).ok()).flat_map(fields_of);
     let mut unchanged = |name: &str, fields: &Map| {
-        earlier?.object[name].as_object().filter(|before| before.is_shared_with(fields))?;
-        texts.find(|(found, _)| *found == name).map(|(_, text)| text)
+        previous?.object[name].as_object().filter(|before| before.is_shared_with(fields))?;
+        raw_fields.find(|(key, _)| *key == name).map(|(_, text)| text)
     };
-    exactly(|out| {
-        in_order(out, object, |out, name, value| match (name, value) {
+    with_scratch_buffer(|out| {
+        write_ordered(out, object, |out, name, value| match (name, value) {
             ("metadata", Value::Object(metadata)) => {
                 write_object(out, without(metadata, &["resourceVersion"]), |out, _, value| value.write(out))
             }
@@ -58,7 +59,7 @@ pub(crate) fn unversioned(object: &Value, earlier: Option<Earlier<'_>>) -> Bytes
     })
 }
 
-fn in_order(out: &mut Vec<u8>, object: &Value, write_field: impl FnMut(&mut Vec<u8>, &str, &Value)) {
+fn write_ordered(out: &mut Vec<u8>, object: &Value, write_field: impl FnMut(&mut Vec<u8>, &str, &Value)) {
     const FIRST: &[&str] = &["kind", "apiVersion", "metadata"];
     let Some(fields) = object.as_object() else { return object.write(out) };
     let first = FIRST.iter().filter_map(|name| Some((*name, fields.get(name)?)));
@@ -69,17 +70,18 @@ fn without<'a>(fields: &'a Map, names: &'a [&str]) -> impl Iterator<Item = (&'a 
     fields.iter().map(|(name, value)| (name.as_str(), value)).filter(|(name, _)| !names.contains(name))
 }
 
-/// These bytes are kept for long and in numbers: a vector that grew while it was written would keep up to twice the room.
-fn exactly(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+/// Writes to a scratch buffer and returns an exactly sized copy. The results are numerous and
+/// long-lived, and a grown vector could use twice the memory.
+fn with_scratch_buffer(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     thread_local! {
-        static WRITTEN: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+        static SCRATCH: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     }
-    let mut written = WRITTEN.take();
-    write(&mut written);
-    let bytes = Bytes::copy_from_slice(&written);
-    written.clear();
-    written.shrink_to(KEPT_SCRATCH_BYTES);
-    WRITTEN.set(written);
+    let mut buffer = SCRATCH.take();
+    write(&mut buffer);
+    let bytes = Bytes::copy_from_slice(&buffer);
+    buffer.clear();
+    buffer.shrink_to(SCRATCH_CAPACITY_BYTES);
+    SCRATCH.set(buffer);
     bytes
 }
 
@@ -90,15 +92,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_two_versions_share_is_copied() {
+    fn copies_only_shared_fields() {
         let old = json!({"metadata": {"name": "a"}, "data": {"d": 1}, "spec": {"s": 1}, "status": {"t": 1}});
         let mut new = old.clone();
         (new["spec"]["s"], new["more"]) = (2.into(), json!({}));
-        let after = |text: &[u8]| unversioned(&new, Some(Earlier { object: &old, text }));
-        for text in [&unversioned(&old, None)[..], b"", br#"{ "data": {}}"#] {
-            assert_eq!(after(text), unversioned(&new, None));
+        let encode = |text: &[u8]| encode_unversioned(&new, Some(PreviousVersion { object: &old, text }));
+        for text in [&encode_unversioned(&old, None)[..], b"", br#"{ "data": {}}"#] {
+            assert_eq!(encode(text), encode_unversioned(&new, None));
         }
-        let marked = after(br#"{"metadata":0,"data":0,"spec":0,"status":0}"#);
+        let marked = encode(br#"{"metadata":0,"data":0,"spec":0,"status":0}"#);
         assert_eq!(marked, r#"{"metadata":{"name":"a"},"data":0,"more":{},"spec":{"s":2},"status":0}"#);
     }
 }

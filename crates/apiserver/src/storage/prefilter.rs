@@ -1,34 +1,35 @@
-//! Which stored objects cannot match a selector, told from their bytes: decoding one costs hundreds of times as much as searching it.
+//! Rules out objects that cannot match a selector by searching their stored bytes, which is
+//! hundreds of times cheaper than decoding them.
 //!
-//! In: selectors, keys and stored bytes. Out: whether the object has to be decoded and asked. Never: a no for one that matches.
-//!
-//! Who asks for `job-name=pi` among ten thousand Pods gets only those that have the string `"pi"` somewhere.
+//! For `job-name=pi`, only objects that contain the string `"pi"` are decoded. There are no false
+//! negatives.
 
 use memchr::memmem::Finder;
 use piecework_api::selector::{FieldSelector, LabelSelector, Operator};
 
-/// Fields that are strings, and that no default fills in when an object is read.
+/// String fields that defaulting never fills in on read.
 const STORED_FIELDS: [&str; 7] =
     ["metadata.namespace", "spec.nodeName", "involvedObject.name", "involvedObject.uid", "regarding.name", "regarding.uid", "reason"];
-/// Most strings that an object's bytes are searched for on behalf of one selector.
-const SEARCHES: usize = 16;
+/// Maximum substring searches per object and selector.
+const MAX_SEARCHES: usize = 16;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Prefilter {
-    /// Of the only object that can match. Whoever waits for a Job watches it so, and is shown each change of every other.
+    /// The name required by the selector. Clients waiting for one Job watch by name, and must
+    /// cheaply skip changes to all others.
     name: Option<String>,
-    /// An object that matches has one string of each list.
+    /// A matching object contains at least one string from each list.
     lists: Vec<Vec<Finder<'static>>>,
 }
 
 impl Prefilter {
     pub(crate) fn new(labels: &LabelSelector, fields: &FieldSelector) -> Self {
-        // Labels that defaults add have values that stand elsewhere in the object.
-        let of_labels = labels.requirements.iter().filter(|wanted| wanted.operator == Operator::In).map(|wanted| &wanted.values[..]);
+        // Values of defaulted labels also occur elsewhere in the object, so they are still found.
+        let label_values = labels.requirements.iter().filter(|requirement| requirement.operator == Operator::In).map(|requirement| &requirement.values[..]);
         let equal = fields.terms.iter().filter(|(field, equals, _)| *equals && STORED_FIELDS.contains(&field.as_str()));
         let (mut lists, mut searches) = (Vec::new(), 0);
-        for values in of_labels.chain(equal.map(|(_, _, value)| std::slice::from_ref(value))) {
-            if searches + values.len() <= SEARCHES && values.iter().all(|value| is_written_as_it_is(value)) {
+        for values in label_values.chain(equal.map(|(_, _, value)| std::slice::from_ref(value))) {
+            if searches + values.len() <= MAX_SEARCHES && values.iter().all(|value| is_searchable(value)) {
                 searches += values.len();
                 lists.push(values.iter().map(|value| Finder::new(&format!("\"{value}\"")).into_owned()).collect());
             }
@@ -42,8 +43,9 @@ impl Prefilter {
     }
 }
 
-/// Not the empty one, which also stands for a field that is missing.
-fn is_written_as_it_is(value: &str) -> bool {
+/// Returns whether `value` appears verbatim in JSON. The empty string does not, since it also
+/// matches a missing field.
+fn is_searchable(value: &str) -> bool {
     !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
 }
 
@@ -53,10 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_cannot_match_is_passed_over() {
+    fn skips_only_objects_that_cannot_match() {
         let kind = piecework_api::kinds::by_kind("v1", "Pod").unwrap();
         let stored = br#"{"metadata":{"labels":{"app":"web","tier":""},"name":"a\"b"},"spec":{"nodeName":"node-10"}}"#;
-        let many = format!("app in ({})", (0..=SEARCHES).map(|number| number.to_string()).collect::<Vec<_>>().join(","));
+        let many = format!("app in ({})", (0..=MAX_SEARCHES).map(|number| number.to_string()).collect::<Vec<_>>().join(","));
         // (labels, fields, is it decoded?)
         let rows = [
             ("", "", true),

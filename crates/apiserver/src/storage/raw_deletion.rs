@@ -1,7 +1,8 @@
-//! What a deletion needs of a stored object, read from its text. Old Pods go by the thousand, and nobody has them decoded any more.
+//! A deletion fast path that works on stored JSON, for the thousands of old Pods that are no longer
+//! cached.
 //!
-//! In: entries that could be sent as they are stored (`list_item`). Out: the fields that decide a deletion; the last state, as clients get it.
-//! Never: another state than decoding would give; a guess: of unusual text there is nothing, and the caller decodes.
+//! The results equal those of a full decode. For an unexpected layout the functions return `None`
+//! and the caller decodes.
 
 use jiff::Timestamp;
 use piecework_api::kinds::Kind;
@@ -11,11 +12,11 @@ use piecework_json::{
 };
 use piecework_store::{Entry, Revision};
 
-use super::{Storage, cache::CHECKED_REVISIONS, deletion, keys, list_item::Found};
+use super::{Storage, cache::DEBUG_CHECK_INTERVAL, deletion, keys, list_item::ListItem};
 use crate::offload::LARGE_BYTES;
 
-/// All that `deletion::plan`, the preconditions and the rule for nodes read.
-const OUTLINE: Projection = Only(&[
+/// The fields read by `deletion::plan`, the preconditions and the node restriction.
+const DELETION_FIELDS: Projection = Only(&[
     (
         "metadata",
         Only(&[("deletionGracePeriodSeconds", All), ("deletionTimestamp", All), ("finalizers", All), ("name", All), ("uid", All)]),
@@ -23,33 +24,34 @@ const OUTLINE: Projection = Only(&[
     ("spec", Only(&[("finalizers", All), ("nodeName", All), ("terminationGracePeriodSeconds", All)])),
     ("status", Only(&[("phase", All)])),
 ]);
-/// Fields of the metadata that `deletion::mark_removed` reads and writes, in the order in which they are stored.
+/// The metadata fields that `deletion::mark_removed` reads and writes, in stored order.
 const MARKS: [&str; 3] = ["deletionGracePeriodSeconds", "deletionTimestamp", "generation"];
-// Room for these and the resourceVersion.
+// Extra capacity for those fields and the resourceVersion.
 const MARK_BYTES: usize = 160;
 
-/// Whether its text serves, and serves better than its object.
-pub(crate) fn is_undecoded(storage: &Storage, kind: &Kind, entry: &Entry) -> bool {
-    entry.value.len() < LARGE_BYTES && Found::as_stored(storage, kind, entry).is_some() && storage.decoded.known(kind, entry).is_none()
+/// Returns whether the fast path applies: the entry is small, current and not cached.
+pub(crate) fn is_eligible(storage: &Storage, kind: &Kind, entry: &Entry) -> bool {
+    entry.value.len() < LARGE_BYTES && ListItem::try_raw(storage, kind, entry).is_some() && storage.decoded.get_cached(kind, entry).is_none()
 }
 
-/// A few fields of the object, and its resourceVersion. Must never be stored or sent.
-pub(crate) fn outline(entry: &Entry) -> Option<Value> {
-    let mut outline = piecework_json::from_slice(OUTLINE.apply(str::from_utf8(&entry.value).ok()?)?.as_bytes()).ok()?;
-    keys::set_revision(&mut outline, entry.mod_revision);
-    Some(outline)
+/// Decodes only the fields needed for a deletion, plus the resourceVersion. The result must not be
+/// stored or sent.
+pub(crate) fn decode_partial(entry: &Entry) -> Option<Value> {
+    let mut partial = piecework_json::from_slice(DELETION_FIELDS.apply(str::from_utf8(&entry.value).ok()?)?.as_bytes()).ok()?;
+    keys::set_revision(&mut partial, entry.mod_revision);
+    Some(partial)
 }
 
-/// The JSON of an object that was removed at `revision`.
+/// Returns the JSON of an object that was removed at `revision`.
 pub(crate) fn last_state(kind: &Kind, entry: &Entry, revision: Revision, now: Timestamp) -> Option<Vec<u8>> {
-    let (head, fields) = keys::around_version(&entry.value)?;
+    let (head, fields) = keys::split_at_metadata(&entry.value)?;
     let metadata = str::from_utf8(&entry.value[head.len() - "{".len()..]).ok()?;
-    let (mut out, mut marked, mut passed) = (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
+    let (mut out, mut marked, mut offset) = (Vec::with_capacity(entry.value.len() + MARK_BYTES), json!({"metadata": {}}), 0);
     out.extend_from_slice(head);
-    // Fields are stored in order, so the long list of their owners is not looked at.
+    // Fields are sorted, so the scan stops before the long `managedFields`.
     for (name, value) in fields_of(metadata).take_while(|(name, _)| *name <= MARKS[MARKS.len() - 1]) {
-        let field = fields.get(passed..passed + name.len() + value.len() + r#""":,"#.len())?;
-        passed += field.len();
+        let field = fields.get(offset..offset + name.len() + value.len() + r#""":,"#.len())?;
+        offset += field.len();
         if MARKS.contains(&name) {
             marked["metadata"][name] = piecework_json::from_slice(value.as_bytes()).ok()?;
         } else {
@@ -66,15 +68,15 @@ pub(crate) fn last_state(kind: &Kind, entry: &Entry, revision: Revision, now: Ti
         value.write(&mut out);
         out.push(b',');
     }
-    // At least the name comes after them.
-    out.extend_from_slice(fields.get(passed..).filter(|rest| rest.starts_with(b"\""))?);
+    // At least `name` follows, so the trailing comma is valid.
+    out.extend_from_slice(fields.get(offset..).filter(|rest| rest.starts_with(b"\""))?);
     debug_assert!(
-        !revision.is_multiple_of(CHECKED_REVISIONS)
+        !revision.is_multiple_of(DEBUG_CHECK_INTERVAL)
             || keys::decode(kind, entry).is_ok_and(|mut object| {
                 finish(&mut object);
-                serde_json::from_slice::<Value>(&out).is_ok_and(|written| written == object)
+                serde_json::from_slice::<Value>(&out).is_ok_and(|actual| actual == object)
             }),
-        "{} does not end as it is read",
+        "raw last state of {} differs from the decoded one",
         entry.key
     );
     Some(out)

@@ -10,43 +10,44 @@ use super::{
     Storage,
     continue_token::ContinueToken,
     keys,
-    list_item::Found,
+    list_item::ListItem,
     list_options::{ListOptions, VersionMatch},
     revisions,
 };
 use crate::{
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     offload,
 };
 
-/// How many entries a limited list with selectors looks at in its first read of the store; each further one takes four times as many.
+/// Entries in the first store read of a list with a limit and selectors. Each further read is four
+/// times as large.
 pub const SELECTOR_CHUNK: usize = 500;
 
-/// Where a part of a collection ends.
+/// The revision and pagination state of a list result.
 #[derive(Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ScanResult {
     pub(crate) revision: Revision,
     pub(crate) token: Option<ContinueToken>,
     /// Objects after this page; only known without selectors.
     pub(crate) remaining: Option<usize>,
 }
 
-/// Gets the objects of a list, in the order of their keys.
-pub(crate) type Each<'a> = &'a mut (dyn FnMut(Found<'_>) -> Outcome<()> + Send);
+/// A callback that receives list items in key order.
+pub(crate) type Visitor<'a> = &'a mut (dyn FnMut(ListItem<'_>) -> ApiResult<()> + Send);
 
 pub(crate) async fn visit(
     storage: &Storage,
     kind: &Kind,
     namespace: Option<&str>,
     options: &ListOptions,
-    each: Each<'_>,
-) -> Outcome<Listed> {
-    visit_at(storage, kind, namespace, options, snapshot(storage, options).await?, each).await
+    visitor: Visitor<'_>,
+) -> ApiResult<ScanResult> {
+    visit_at(storage, kind, namespace, options, resolve_revision(storage, options).await?, visitor).await
 }
 
-/// Of the one object that can match, if it can be looked up.
-pub(crate) fn only_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, at: Option<Revision>) -> Option<&'a str> {
-    options.fields.name().filter(|_| at.is_none() && (namespace.is_some() || !kind.namespaced()))
+/// Returns the selected name if the list can be served by a single key lookup.
+pub(crate) fn single_name<'a>(kind: &Kind, namespace: Option<&str>, options: &'a ListOptions, revision: Option<Revision>) -> Option<&'a str> {
+    options.fields.name().filter(|_| revision.is_none() && (namespace.is_some() || !kind.namespaced()))
 }
 
 pub(crate) async fn visit_at(
@@ -54,93 +55,94 @@ pub(crate) async fn visit_at(
     kind: &Kind,
     namespace: Option<&str>,
     options: &ListOptions,
-    mut at: Option<Revision>,
-    each: Each<'_>,
-) -> Outcome<Listed> {
-    if let Some(name) = only_name(kind, namespace, options, at) {
-        return by_name(storage, kind, namespace, name, options, each).await;
+    mut revision: Option<Revision>,
+    visitor: Visitor<'_>,
+) -> ApiResult<ScanResult> {
+    if let Some(name) = single_name(kind, namespace, options, revision) {
+        return visit_by_name(storage, kind, namespace, name, options, visitor).await;
     }
     let prefix = keys::collection(kind, namespace);
     let mut start = options.token.as_ref().map(|token| format!("{prefix}{}", token.start));
-    let mut taken = 0;
+    let mut count = 0;
     let mut chunk = match (options.limit, options.selects_all()) {
         (0, _) => 0,
         (limit, true) => limit,
         (limit, false) => limit.max(SELECTOR_CHUNK),
     };
     loop {
-        let page = storage.store.list(&prefix, start.as_deref(), chunk, at).await.map_err(|error| expired(error, options))?;
-        at = Some(page.revision);
+        let page = storage.store.list(&prefix, start.as_deref(), chunk, revision).await.map_err(|error| map_list_error(error, options))?;
+        revision = Some(page.revision);
         let size = page.entries.iter().map(|entry| entry.value.len()).sum();
-        let full_at = offload::compute(size, || take(storage, kind, &page, options, &mut taken, each))?;
-        let next = match full_at {
+        let limit_index = offload::compute(size, || visit_page(storage, kind, &page, options, &mut count, visitor))?;
+        let next = match limit_index {
             Some(index) => page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone()),
             None => page.next.clone(),
         };
         let Some(next) = next else {
-            return Ok(Listed { revision: page.revision, token: None, remaining: None });
+            return Ok(ScanResult { revision: page.revision, token: None, remaining: None });
         };
-        if full_at.is_some() {
+        if limit_index.is_some() {
             let relative = next.strip_prefix(prefix.as_str()).unwrap_or(&next);
             let token = Some(ContinueToken::new(page.revision, relative));
             let remaining = options.selects_all().then_some(page.remaining);
-            return Ok(Listed { revision: page.revision, token, remaining });
+            return Ok(ScanResult { revision: page.revision, token, remaining });
         }
         start = Some(next.to_string());
-        // Each read counts all that follow it.
+        // Every read also counts the remaining entries, so keep the number of reads small.
         chunk = chunk.saturating_mul(4);
     }
 }
 
-/// The revision that the list must be a snapshot of; None is the latest.
-pub(crate) async fn snapshot(storage: &Storage, options: &ListOptions) -> Outcome<Option<Revision>> {
+/// Returns the revision to list at, or `None` for the latest.
+pub(crate) async fn resolve_revision(storage: &Storage, options: &ListOptions) -> ApiResult<Option<Revision>> {
     if let Some(token) = &options.token {
         return Ok(Some(token.rv).filter(|revision| *revision > 0));
     }
-    let Some(wanted) = options.revision.filter(|revision| *revision > 0) else { return Ok(None) };
-    revisions::reached(storage, wanted).await?;
+    let Some(requested) = options.revision.filter(|revision| *revision > 0) else { return Ok(None) };
+    revisions::wait_for(storage, requested).await?;
     let exact = match options.version_match {
         Some(VersionMatch::Exact) => true,
         Some(VersionMatch::NotOlderThan) => false,
         None => options.limit > 0,
     };
-    Ok(exact.then_some(wanted))
+    Ok(exact.then_some(requested))
 }
 
-async fn by_name(
+async fn visit_by_name(
     storage: &Storage,
     kind: &Kind,
     namespace: Option<&str>,
     name: &str,
     options: &ListOptions,
-    each: Each<'_>,
-) -> Outcome<Listed> {
-    // The value comes from a query: only something that can be one key segment is looked up.
-    let possible = !name.is_empty() && !name.contains('/');
+    visitor: Visitor<'_>,
+) -> ApiResult<ScanResult> {
+    // The name comes from the query, so it must be checked to be a single key segment.
+    let is_valid_name = !name.is_empty() && !name.contains('/');
     let (entry, revision) =
-        if possible { storage.store.get(&keys::object(kind, namespace, name)).await? } else { (None, storage.store.revision().await?) };
+        if is_valid_name { storage.store.get(&keys::object(kind, namespace, name)).await? } else { (None, storage.store.revision().await?) };
     if let Some(entry) = entry {
-        offload::compute(entry.value.len(), || Found::selected(storage, kind, &entry, options)?.map_or(Ok(()), each))?;
+        offload::compute(entry.value.len(), || ListItem::if_matching(storage, kind, &entry, options)?.map_or(Ok(()), visitor))?;
     }
-    Ok(Listed { revision, token: None, remaining: None })
+    Ok(ScanResult { revision, token: None, remaining: None })
 }
 
-/// Hands over the matching objects of a page, and counts them. Out: where the limit was reached, as the index of the first entry not
-/// looked at.
-fn take(storage: &Storage, kind: &Kind, page: &Page, options: &ListOptions, taken: &mut usize, each: Each<'_>) -> Outcome<Option<usize>> {
+/// Visits and counts the matching objects of a page. If the limit is reached, returns the index of
+/// the first unvisited entry.
+fn visit_page(storage: &Storage, kind: &Kind, page: &Page, options: &ListOptions, count: &mut usize, visitor: Visitor<'_>) -> ApiResult<Option<usize>> {
     for (index, entry) in page.entries.iter().enumerate() {
-        let Some(found) = Found::selected(storage, kind, entry, options)? else { continue };
-        each(found)?;
-        *taken += 1;
-        if *taken == options.limit {
+        let Some(item) = ListItem::if_matching(storage, kind, entry, options)? else { continue };
+        visitor(item)?;
+        *count += 1;
+        if *count == options.limit {
             return Ok(Some(index + 1));
         }
     }
     Ok(None)
 }
 
-/// 410 for a snapshot that is gone; a paged list gets a token that carries on at the latest state (spec/api.md 6.3).
-fn expired(error: StoreError, options: &ListOptions) -> Failure {
+/// Maps a compaction error to 410. A paginated list also gets a token to continue at the latest
+/// revision (spec/api.md 6.3).
+fn map_list_error(error: StoreError, options: &ListOptions) -> ApiError {
     let StoreError::Compacted { .. } = error else { return error.into() };
     let Some(token) = &options.token else {
         return Status::expired("The resourceVersion for the provided list is too old.").into();

@@ -1,14 +1,14 @@
-//! Quotas, limit ranges and accounts in the way of a write.
+//! Tests of quota, LimitRange and ServiceAccount admission.
 
 use super::*;
 
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 
-async fn limited(server: &Server, hard: Value) {
+async fn create_quota(server: &TestServer, hard: Value) {
     server.post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await.expect(201);
 }
 
-async fn used(server: &Server, name: &str) -> String {
+async fn quota_usage(server: &TestServer, name: &str) -> String {
     server.get(&format!("{QUOTAS}/q")).await.expect(200)["status"]["used"][name].as_str().unwrap_or("none").to_owned()
 }
 
@@ -16,28 +16,29 @@ async fn used(server: &Server, name: &str) -> String {
 async fn concurrent_creations_do_not_overshoot() {
     let server = server().await;
     server.post(PODS, &pod("first")).await.expect(201);
-    limited(&server, json!({"pods": "4", "count/configmaps": "100"})).await;
+    create_quota(&server, json!({"pods": "4", "count/configmaps": "100"})).await;
     let names: Vec<String> = (0..16).map(|number| format!("p{number}")).collect();
     let created = futures::future::join_all(names.iter().map(|name| async { server.post(PODS, &pod(name)).await.code })).await;
-    assert_eq!(created.iter().filter(|code| **code == 201).count(), 3, "one was there before the quota: {created:?}");
-    assert_eq!(used(&server, "pods").await, "4");
-    let refused = server.post(PODS, &pod("late")).await.expect(403);
+    assert_eq!(created.iter().filter(|code| **code == 201).count(), 3, "one Pod predates the quota: {created:?}");
+    assert_eq!(quota_usage(&server, "pods").await, "4");
+    let rejected = server.post(PODS, &pod("late")).await.expect(403);
     let expected = "pods \"late\" is forbidden: exceeded quota: q, requested: pods=1, used: pods=4, limited: pods=4";
-    assert_eq!((refused["message"].as_str(), refused["reason"].as_str()), (Some(expected), Some("Forbidden")));
+    assert_eq!((rejected["message"].as_str(), rejected["reason"].as_str()), (Some(expected), Some("Forbidden")));
     server.post(&format!("{PODS}?dryRun=All"), &pod("late")).await.expect(403);
-    // The ConfigMap of the CA is not published in this server.
+    // This server does not publish the CA ConfigMap.
     server.post(CONFIGMAPS, &configmap("c", json!({}))).await.expect(201);
-    assert_eq!(used(&server, "count/configmaps").await, "1");
+    assert_eq!(quota_usage(&server, "count/configmaps").await, "1");
 }
 
-/// Creates Pods of these names under a quota of four, one of which `first` takes. The store's thread stands still until all requests have
-/// come as far as they can. Out: their codes, what is used then, and how many syncs they took.
-async fn created_at_once(names: &[&str]) -> (Vec<u16>, String, usize) {
+/// Creates Pods concurrently under a quota of four, one of which is used by `first`. The store
+/// thread is blocked until all requests are queued. Returns the status codes, the final usage and
+/// the number of fsyncs.
+async fn create_concurrently(names: &[&str]) -> (Vec<u16>, String, usize) {
     let gate = Arc::new(Mutex::new(()));
-    let passed = gate.clone();
-    let clock = Arc::new(move || passed.lock().map(|_open| std::time::Duration::ZERO).unwrap());
+    let store_gate = gate.clone();
+    let clock = Arc::new(move || store_gate.lock().map(|_open| std::time::Duration::ZERO).unwrap());
     let server = server_with(EmbeddedOptions { clock, ..EmbeddedOptions::default() }).await;
-    limited(&server, json!({"pods": "4"})).await;
+    create_quota(&server, json!({"pods": "4"})).await;
     server.post(PODS, &pod("first")).await.expect(201);
     let syncs = || -> usize {
         let metrics = server.store.metrics();
@@ -50,56 +51,56 @@ async fn created_at_once(names: &[&str]) -> (Vec<u16>, String, usize) {
         let _closed = gate.lock().unwrap();
         assert!(futures::FutureExt::now_or_never(&mut requests).is_none());
     }
-    (requests.await, used(&server, "pods").await, syncs() - before)
+    (requests.await, quota_usage(&server, "pods").await, syncs() - before)
 }
 
 #[tokio::test]
 async fn charges_share_a_sync() {
-    let (codes, used, syncs) = created_at_once(&["a", "b", "c", "d"]).await;
+    let (codes, used, syncs) = create_concurrently(&["a", "b", "c", "d"]).await;
     assert_eq!((codes, used.as_str()), (vec![201, 201, 201, 403], "4"));
-    // The first may have been alone.
+    // The first write may be synced on its own.
     assert!(syncs <= 2, "{syncs}");
 }
 
-/// `b` has built on a charge that fails, and `c` finds no room while that is under way.
+/// `b` builds on a charge that fails, and `c` does not fit while that charge is in flight.
 #[tokio::test]
-async fn a_charge_that_fails_takes_nobodys_room() {
-    let (codes, used, _) = created_at_once(&["a", "first", "b", "c"]).await;
+async fn failed_charge_does_not_consume_quota() {
+    let (codes, used, _) = create_concurrently(&["a", "first", "b", "c"]).await;
     assert_eq!((codes, used.as_str()), (vec![201, 409, 201, 201], "4"));
 }
 
 #[tokio::test]
-async fn a_quota_of_memory_alone_refuses_pods_that_do_not_state_any() {
+async fn memory_limit_quota_requires_memory_limits() {
     let server = server().await;
-    limited(&server, json!({"limits.memory": "1Gi"})).await;
-    let refused = server.post(PODS, &pod("silent")).await.expect(403);
-    assert_eq!(refused["message"], "pods \"silent\" is forbidden: failed quota: q: must specify limits.memory for: c");
+    create_quota(&server, json!({"limits.memory": "1Gi"})).await;
+    let rejected = server.post(PODS, &pod("silent")).await.expect(403);
+    assert_eq!(rejected["message"], "pods \"silent\" is forbidden: failed quota: q: must specify limits.memory for: c");
 }
 
 #[tokio::test]
-async fn what_ends_or_goes_gives_its_share_back() {
+async fn terminated_and_deleted_objects_release_quota() {
     let server = server().await;
-    limited(&server, json!({"pods": "2", "requests.cpu": "2", "secrets": "1"})).await;
-    let asking = |name: &str| {
+    create_quota(&server, json!({"pods": "2", "requests.cpu": "2", "secrets": "1"})).await;
+    let pod_with_cpu = |name: &str| {
         let mut pod = pod(name);
         pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1500m"}});
         pod
     };
-    server.post(&format!("{PODS}?dryRun=All"), &asking("a")).await.expect(201);
-    server.post(PODS, &asking("a")).await.expect(201);
-    assert_eq!((used(&server, "pods").await, used(&server, "requests.cpu").await), ("1".into(), "1500m".into()));
-    let refused = server.post(PODS, &asking("b")).await.expect(403);
+    server.post(&format!("{PODS}?dryRun=All"), &pod_with_cpu("a")).await.expect(201);
+    server.post(PODS, &pod_with_cpu("a")).await.expect(201);
+    assert_eq!((quota_usage(&server, "pods").await, quota_usage(&server, "requests.cpu").await), ("1".into(), "1500m".into()));
+    let rejected = server.post(PODS, &pod_with_cpu("b")).await.expect(403);
     let expected = "exceeded quota: q, requested: requests.cpu=1500m, used: requests.cpu=1500m, limited: requests.cpu=2";
-    assert!(refused["message"].as_str().unwrap().ends_with(expected), "{refused}");
-    let silent = server.post(PODS, &pod("silent")).await.expect(403);
-    assert!(silent["message"].as_str().unwrap().ends_with("failed quota: q: must specify requests.cpu for: c"), "{silent}");
+    assert!(rejected["message"].as_str().unwrap().ends_with(expected), "{rejected}");
+    let unspecified = server.post(PODS, &pod("silent")).await.expect(403);
+    assert!(unspecified["message"].as_str().unwrap().ends_with("failed quota: q: must specify requests.cpu for: c"), "{unspecified}");
     server.merge(&format!("{PODS}/a/status"), &json!({"status": {"phase": "Succeeded"}})).await.expect(200);
-    assert_eq!((used(&server, "pods").await, used(&server, "requests.cpu").await), ("0".into(), "0".into()));
-    server.post(PODS, &asking("b")).await.expect(201);
+    assert_eq!((quota_usage(&server, "pods").await, quota_usage(&server, "requests.cpu").await), ("0".into(), "0".into()));
+    server.post(PODS, &pod_with_cpu("b")).await.expect(201);
     server.delete(&format!("{PODS}/b"), None).await.expect(200);
     server.delete(&format!("{PODS}/a"), None).await.expect(200);
-    assert_eq!((used(&server, "pods").await, used(&server, "requests.cpu").await), ("0".into(), "0".into()));
-    // What is held by a finalizer is still there.
+    assert_eq!((quota_usage(&server, "pods").await, quota_usage(&server, "requests.cpu").await), ("0".into(), "0".into()));
+    // An object held by a finalizer still counts.
     let secrets = "/api/v1/namespaces/default/secrets";
     server.post(secrets, &json!({"metadata": {"name": "s", "finalizers": ["example.com/held"]}})).await.expect(201);
     server.delete(&format!("{secrets}/s"), None).await.expect(200);
@@ -108,17 +109,18 @@ async fn what_ends_or_goes_gives_its_share_back() {
     server.post(secrets, &json!({"metadata": {"name": "t"}})).await.expect(201);
 }
 
-/// The quota of upstream's first example: nothing of a silent Pod is counted, and it is refused.
+/// Upstream's first quota example: a Pod without requests is rejected although it would add no
+/// usage.
 #[tokio::test]
-async fn a_quota_of_amounts_alone_wants_them_stated() {
+async fn request_quota_requires_requests() {
     let server = server().await;
-    limited(&server, json!({"requests.memory": "1Gi"})).await;
-    let silent = server.post(PODS, &pod("silent")).await.expect(403);
-    assert_eq!(silent["message"], "pods \"silent\" is forbidden: failed quota: q: must specify requests.memory for: c");
+    create_quota(&server, json!({"requests.memory": "1Gi"})).await;
+    let unspecified = server.post(PODS, &pod("silent")).await.expect(403);
+    assert_eq!(unspecified["message"], "pods \"silent\" is forbidden: failed quota: q: must specify requests.memory for: c");
 }
 
 #[tokio::test]
-async fn limit_ranges_complete_and_refuse() {
+async fn limit_ranges_default_and_reject() {
     let server = server().await;
     let item = json!({"type": "Container", "max": {"memory": "1Gi"}, "defaultRequest": {"cpu": "100m"}});
     let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [item]}});
@@ -131,16 +133,16 @@ async fn limit_ranges_complete_and_refuse() {
     assert_eq!(plain["status"]["qosClass"], "Burstable");
     let mut large = pod("large");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "2Gi"}});
-    let refused = server.post(PODS, &large).await.expect(403);
+    let rejected = server.post(PODS, &large).await.expect(403);
     let expected = "pods \"large\" is forbidden: maximum memory usage per Container is 1Gi, but limit is 2Gi";
-    assert_eq!(refused["message"], expected);
-    let wrong = json!({"metadata": {"name": "w"}, "spec": {"limits": [{"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}}]}});
-    let status = server.post("/api/v1/namespaces/default/limitranges", &wrong).await.expect(422);
+    assert_eq!(rejected["message"], expected);
+    let invalid = json!({"metadata": {"name": "w"}, "spec": {"limits": [{"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}}]}});
+    let status = server.post("/api/v1/namespaces/default/limitranges", &invalid).await.expect(422);
     assert!(status["message"].as_str().unwrap().contains("min value 2 is greater than max value 1"), "{status}");
 }
 
 #[tokio::test]
-async fn claims_keep_their_size() {
+async fn rejects_claim_resize() {
     let server = server().await;
     let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
     let sized = |size: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}});
@@ -163,18 +165,18 @@ async fn claims_keep_their_size() {
 }
 
 #[tokio::test]
-async fn an_account_may_limit_the_secrets_of_its_pods() {
+async fn enforces_mountable_secrets() {
     let server = server().await;
     let metadata = json!({"name": "strict", "annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}});
     server
         .post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": metadata, "secrets": [{"name": "own"}]}))
         .await
         .expect(201);
-    let with = |secret: &str| json!([{"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]}]);
+    let containers_using = |secret: &str| json!([{"name": "c", "image": "i", "envFrom": [{"secretRef": {"name": secret}}]}]);
     let rows = [
-        ("strict", "containers", with("own"), 201),
-        ("strict", "containers", with("other"), 403),
-        ("default", "containers", with("other"), 201),
+        ("strict", "containers", containers_using("own"), 201),
+        ("strict", "containers", containers_using("other"), 403),
+        ("default", "containers", containers_using("other"), 201),
         ("strict", "volumes", json!([{"name": "v", "secret": {"secretName": "other"}}]), 403),
         ("strict", "volumes", json!([{"name": "v", "projected": {"sources": [{"secret": {"name": "other"}}]}}]), 403),
         ("strict", "imagePullSecrets", json!([{"name": "own"}]), 403),
@@ -184,23 +186,23 @@ async fn an_account_may_limit_the_secrets_of_its_pods() {
         (pod["spec"]["serviceAccountName"], pod["spec"][field]) = (json!(account), value);
         assert_eq!(server.post(PODS, &pod).await.code, code, "{pod}");
     }
-    let mut debug = with("other");
+    let mut debug = containers_using("other");
     debug[0]["name"] = json!("debug");
     server.merge(&format!("{PODS}/p0/ephemeralcontainers"), &json!({"spec": {"ephemeralContainers": debug}})).await.expect(403);
 }
 
 #[tokio::test]
-async fn a_quota_stays_valid_with_a_claim_of_no_whole_bytes() {
+async fn quota_stays_valid_with_fractional_claim_size() {
     let server = server().await;
     let name = "local.storageclass.storage.k8s.io/requests.storage";
-    limited(&server, json!({name: "10Gi"})).await;
+    create_quota(&server, json!({name: "10Gi"})).await;
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local", "resources": {"requests": {"storage": "1.1Gi"}}});
     server.post("/api/v1/namespaces/default/persistentvolumeclaims", &json!({"metadata": {"name": "c"}, "spec": spec})).await.expect(201);
     server.merge(&format!("{QUOTAS}/q"), &json!({"spec": {"hard": {name: "20Gi"}}})).await.expect(200);
 }
 
 #[tokio::test]
-async fn a_pod_that_comes_into_a_scope_says_what_its_quota_asks() {
+async fn pod_entering_quota_scope_must_specify_resources() {
     let server = server().await;
     server
         .post(QUOTAS, &json!({"metadata": {"name": "q"}, "spec": {"hard": {"limits.cpu": "4"}, "scopes": ["Terminating"]}}))
@@ -208,7 +210,7 @@ async fn a_pod_that_comes_into_a_scope_says_what_its_quota_asks() {
         .expect(201);
     server.post(PODS, &pod("p")).await.expect(201);
     for query in ["?dryRun=All", ""] {
-        let refused = server.merge(&format!("{PODS}/p{query}"), &json!({"spec": {"activeDeadlineSeconds": 1000}})).await;
-        assert!(refused.code == 403 && refused.text.contains("must specify"), "{query}: {}", refused.text);
+        let rejected = server.merge(&format!("{PODS}/p{query}"), &json!({"spec": {"activeDeadlineSeconds": 1000}})).await;
+        assert!(rejected.code == 403 && rejected.text.contains("must specify"), "{query}: {}", rejected.text);
     }
 }

@@ -1,4 +1,4 @@
-//! Who may do what: the table of access, through the router.
+//! Tests of tokens, authorization and audit logging through the router.
 
 use futures::FutureExt;
 
@@ -8,8 +8,8 @@ const TOKENS: &str = "/api/v1/namespaces/default/serviceaccounts/robot/token";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-/// A server with ServiceAccount `robot` in `default` and `other`.
-async fn with_robots() -> Server {
+/// Starts a server with the ServiceAccount `robot` in the namespaces `default` and `other`.
+async fn server_with_accounts() -> TestServer {
     let server = server().await;
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await.expect(201);
     for namespace in ["default", "other"] {
@@ -18,16 +18,16 @@ async fn with_robots() -> Server {
     server
 }
 
-async fn token(server: &Server, path: &str, spec: Value) -> String {
+async fn issue_token(server: &TestServer, path: &str, spec: Value) -> String {
     let reply = server.post(path, &json!({"spec": spec})).await.expect(201);
     reply["status"]["token"].as_str().unwrap().to_owned()
 }
 
-async fn with_token(server: &Server, method: &str, path: &str, token: &str, body: &str) -> Reply {
+async fn send_with_token(server: &TestServer, method: &str, path: &str, token: &str, body: &str) -> Reply {
     call(&server.api.anonymous(), request(method, path, &[("authorization", &format!("Bearer {token}"))], body.to_owned())).await
 }
 
-async fn grant(server: &Server, namespace: &str, role: Value, subject: Value) {
+async fn grant(server: &TestServer, namespace: &str, role: Value, subject: Value) {
     let collection = format!("{RBAC}/namespaces/{namespace}");
     server.post(&format!("{collection}/roles"), &json!({"metadata": {"name": "some"}, "rules": [role]})).await.expect(201);
     let binding = json!({"metadata": {"name": "some"}, "roleRef": {"kind": "Role", "name": "some"}, "subjects": [subject]});
@@ -35,23 +35,23 @@ async fn grant(server: &Server, namespace: &str, role: Value, subject: Value) {
 }
 
 #[tokio::test]
-async fn tokens_say_who_their_bearer_is() {
-    let server = with_robots().await;
+async fn tokens_identify_their_bearer() {
+    let server = server_with_accounts().await;
     let reply = server.post(TOKENS, &json!({"spec": {"expirationSeconds": 600}})).await.expect(201);
     assert_eq!(reply["kind"], "TokenRequest");
     assert_eq!(reply["status"]["expirationTimestamp"], "2026-01-01T00:10:00Z");
     let token = reply["status"]["token"].as_str().unwrap();
-    let who = with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(201);
-    let user = &who["status"]["userInfo"];
+    let self_review = send_with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(201);
+    let user = &self_review["status"]["userInfo"];
     assert_eq!(user["username"], "system:serviceaccount:default:robot");
     assert_eq!(user["groups"], json!(["system:serviceaccounts", "system:serviceaccounts:default", "system:authenticated"]));
     let account = server.get("/api/v1/namespaces/default/serviceaccounts/robot").await.expect(200);
     assert_eq!(user["uid"], account["metadata"]["uid"]);
 
-    // What others need to verify it without us.
-    let keys = with_token(&server, "GET", "/openid/v1/jwks", token, "").await.expect(200);
+    // Third parties can verify the token with these documents.
+    let keys = send_with_token(&server, "GET", "/openid/v1/jwks", token, "").await.expect(200);
     assert_eq!((keys["keys"][0]["kty"].as_str(), keys["keys"][0]["alg"].as_str()), (Some("EC"), Some("ES256")));
-    let document = with_token(&server, "GET", "/.well-known/openid-configuration", token, "").await.expect(200);
+    let document = send_with_token(&server, "GET", "/.well-known/openid-configuration", token, "").await.expect(200);
     assert_eq!(document["jwks_uri"], "https://127.0.0.1:6443/openid/v1/jwks");
 
     let review = |token: &str, audiences: Value| json!({"spec": {"token": token, "audiences": audiences}});
@@ -63,16 +63,16 @@ async fn tokens_say_who_their_bearer_is() {
         other["status"],
         json!({"user": {}, "error": r#"token audiences ["https://kubernetes.default.svc.cluster.local"] is invalid for the target audiences ["vault"]"#})
     );
-    let vault = self::token(&server, TOKENS, json!({"audiences": ["vault"]})).await;
-    let meant = server.post(reviews, &review(&vault, json!(["vault", "x"]))).await.expect(201);
-    assert_eq!((meant["status"]["authenticated"].as_bool(), &meant["status"]["audiences"]), (Some(true), &json!(["vault"])));
-    assert_eq!(with_token(&server, "GET", JOBS, &vault, "").await.code, 401, "a token for somebody else");
+    let vault = self::issue_token(&server, TOKENS, json!({"audiences": ["vault"]})).await;
+    let matching = server.post(reviews, &review(&vault, json!(["vault", "x"]))).await.expect(201);
+    assert_eq!((matching["status"]["authenticated"].as_bool(), &matching["status"]["audiences"]), (Some(true), &json!(["vault"])));
+    assert_eq!(send_with_token(&server, "GET", JOBS, &vault, "").await.code, 401, "wrong audience");
     server.post(reviews, &review("", Value::Null)).await.expect(400);
 }
 
 #[tokio::test]
-async fn a_secret_holds_its_accounts_lasting_token() {
-    let server = with_robots().await;
+async fn token_secret_holds_long_lived_token() {
+    let server = server_with_accounts().await;
     server.api.publish_root_ca("PEM").await.unwrap();
     let secrets = "/api/v1/namespaces/default/secrets";
     let secret = |account: &str| {
@@ -82,30 +82,30 @@ async fn a_secret_holds_its_accounts_lasting_token() {
     server.post(secrets, &secret("nobody")).await.expect(403);
     let dry = server.post(&format!("{secrets}?dryRun=All"), &secret("robot")).await.expect(201);
     assert!(dry["data"]["token"].is_null());
-    let made = server.post(secrets, &secret("robot")).await.expect(201);
-    assert_eq!((&made["data"]["ca.crt"], &made["data"]["namespace"]), (&json!("UEVN"), &json!("ZGVmYXVsdA==")));
+    let created = server.post(secrets, &secret("robot")).await.expect(201);
+    assert_eq!((&created["data"]["ca.crt"], &created["data"]["namespace"]), (&json!("UEVN"), &json!("ZGVmYXVsdA==")));
     let account = server.get("/api/v1/namespaces/default/serviceaccounts/robot").await.expect(200);
-    assert_eq!(made["metadata"]["annotations"]["kubernetes.io/service-account.uid"], account["metadata"]["uid"]);
-    let token = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, made["data"]["token"].as_str().unwrap()).unwrap();
+    assert_eq!(created["metadata"]["annotations"]["kubernetes.io/service-account.uid"], account["metadata"]["uid"]);
+    let token = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, created["data"]["token"].as_str().unwrap()).unwrap();
     let token = String::from_utf8(token).unwrap();
     *server.now.lock().unwrap() = "2036-01-01T00:00:00Z".parse().unwrap();
-    let ask = || with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &token, "{}");
-    assert_eq!(ask().await.expect(201)["status"]["userInfo"]["username"], "system:serviceaccount:default:robot");
+    let whoami = || send_with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &token, "{}");
+    assert_eq!(whoami().await.expect(201)["status"]["userInfo"]["username"], "system:serviceaccount:default:robot");
     server.delete(&format!("{secrets}/robot-token"), None).await.expect(200);
-    ask().await.expect(401);
+    whoami().await.expect(401);
 
-    let creates = json!({"verbs": ["create"], "apiGroups": [""], "resources": ["secrets"]});
-    grant(&server, "default", creates, json!({"kind": "User", "name": "mallory"})).await;
+    let create_rule = json!({"verbs": ["create"], "apiGroups": [""], "resources": ["secrets"]});
+    grant(&server, "default", create_rule, json!({"kind": "User", "name": "mallory"})).await;
     let mallory = server.api.in_process(Identity::new("mallory", &[]));
-    let told = call(&mallory, request("POST", secrets, &[], secret("robot").to_string())).await.expect(201);
+    let response = call(&mallory, request("POST", secrets, &[], secret("robot").to_string())).await.expect(201);
     assert!(
-        told["data"]["token"].is_null() && server.get(&format!("{secrets}/robot-token")).await.expect(200)["data"]["token"].is_string()
+        response["data"]["token"].is_null() && server.get(&format!("{secrets}/robot-token")).await.expect(200)["data"]["token"].is_string()
     );
 }
 
 #[tokio::test]
-async fn requests_for_tokens_are_checked() {
-    let server = with_robots().await;
+async fn validates_token_requests() {
+    let server = server_with_accounts().await;
     server.post(PODS, &pod("p")).await.expect(201);
     let bound = |kind: &str, name: &str| json!({"boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": name}});
     let cases = [
@@ -133,73 +133,73 @@ async fn requests_for_tokens_are_checked() {
 }
 
 #[tokio::test]
-async fn a_program_that_reads_its_token_once_runs_for_a_year() {
-    let server = with_robots().await;
-    let mut own = pod("p");
-    own["spec"]["serviceAccountName"] = json!("robot");
-    server.post(PODS, &own).await.expect(201);
-    let ask =
+async fn automounted_token_is_valid_for_a_year() {
+    let server = server_with_accounts().await;
+    let mut robot_pod = pod("p");
+    robot_pod["spec"]["serviceAccountName"] = json!("robot");
+    server.post(PODS, &robot_pod).await.expect(201);
+    let token_request =
         |seconds: i64| json!({"spec": {"expirationSeconds": seconds, "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": "p"}}});
-    let of_volume = server.post(TOKENS, &ask(3607)).await.expect(201);
-    assert_eq!(of_volume["status"]["expirationTimestamp"], "2026-01-01T01:00:07Z", "who keeps to it is never late");
-    let exact = server.post(TOKENS, &ask(3608)).await.expect(201);
+    let automounted = server.post(TOKENS, &token_request(3607)).await.expect(201);
+    assert_eq!(automounted["status"]["expirationTimestamp"], "2026-01-01T01:00:07Z", "reports the requested expiry");
+    let exact = server.post(TOKENS, &token_request(3608)).await.expect(201);
     *server.now.lock().unwrap() = "2026-12-31T00:00:00Z".parse().unwrap();
-    for (reply, code) in [(&of_volume, 201), (&exact, 401)] {
+    for (reply, code) in [(&automounted, 201), (&exact, 401)] {
         let token = reply["status"]["token"].as_str().unwrap();
-        with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(code);
+        send_with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(code);
     }
     *server.now.lock().unwrap() = "2027-01-02T00:00:00Z".parse().unwrap();
-    let token = of_volume["status"]["token"].as_str().unwrap();
-    with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(401);
+    let token = automounted["status"]["token"].as_str().unwrap();
+    send_with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", token, "{}").await.expect(401);
 }
 
 #[tokio::test]
-async fn tokens_end_with_what_they_are_bound_to() {
-    let server = with_robots().await;
-    let mut own = pod("p");
-    own["spec"]["serviceAccountName"] = json!("robot");
-    server.post(PODS, &own).await.expect(201);
+async fn deleting_bound_object_invalidates_token() {
+    let server = server_with_accounts().await;
+    let mut robot_pod = pod("p");
+    robot_pod["spec"]["serviceAccountName"] = json!("robot");
+    server.post(PODS, &robot_pod).await.expect(201);
     server.post(SECRETS, &json!({"metadata": {"name": "s"}})).await.expect(201);
     let bound =
         |kind: &str, name: &str| json!({"expirationSeconds": 86400, "boundObjectRef": {"apiVersion": "v1", "kind": kind, "name": name}});
-    let of_pod = token(&server, TOKENS, bound("Pod", "p")).await;
-    let of_secret = token(&server, TOKENS, bound("Secret", "s")).await;
-    let short = token(&server, TOKENS, json!({"expirationSeconds": 600})).await;
-    let long = token(&server, TOKENS, json!({"expirationSeconds": 86400})).await;
-    let elsewhere = token(&server, &TOKENS.replace("default", "other"), json!({"expirationSeconds": 86400})).await;
+    let pod_token = issue_token(&server, TOKENS, bound("Pod", "p")).await;
+    let secret_token = issue_token(&server, TOKENS, bound("Secret", "s")).await;
+    let short = issue_token(&server, TOKENS, json!({"expirationSeconds": 600})).await;
+    let long = issue_token(&server, TOKENS, json!({"expirationSeconds": 86400})).await;
+    let other_namespace_token = issue_token(&server, &TOKENS.replace("default", "other"), json!({"expirationSeconds": 86400})).await;
     let code = |token: String| {
         let server = &server;
-        async move { with_token(server, "GET", "/apis", &token, "").await.code }
+        async move { send_with_token(server, "GET", "/apis", &token, "").await.code }
     };
-    for token in [&of_pod, &of_secret, &short, &long, &elsewhere] {
+    for token in [&pod_token, &secret_token, &short, &long, &other_namespace_token] {
         assert_eq!(code(token.clone()).await, 200);
     }
-    let who = with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &of_pod, "{}").await.expect(201);
-    assert_eq!(who["status"]["userInfo"]["extra"]["authentication.kubernetes.io/pod-name"], json!(["p"]));
+    let self_review = send_with_token(&server, "POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &pod_token, "{}").await.expect(201);
+    assert_eq!(self_review["status"]["userInfo"]["extra"]["authentication.kubernetes.io/pod-name"], json!(["p"]));
 
-    // A minute more, for clocks that differ.
+    // Go past the one minute of tolerated clock skew.
     *server.now.lock().unwrap() = "2026-01-01T00:11:01Z".parse().unwrap();
     assert_eq!((code(short).await, code(long.clone()).await), (401, 200), "expired");
     server.delete(&format!("{PODS}/p"), Some(json!({"gracePeriodSeconds": 0}))).await.expect(200);
     server.delete(&format!("{SECRETS}/s"), None).await.expect(200);
-    assert_eq!((code(of_pod.clone()).await, code(of_secret).await), (401, 401), "the Pod and the Secret are gone");
-    server.post(PODS, &own).await.expect(201);
-    assert_eq!(code(of_pod).await, 401, "another Pod of that name");
+    assert_eq!((code(pod_token.clone()).await, code(secret_token).await), (401, 401), "the Pod and the Secret are gone");
+    server.post(PODS, &robot_pod).await.expect(201);
+    assert_eq!(code(pod_token).await, 401, "recreated Pod");
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     server.delete(&format!("{accounts}/robot"), None).await.expect(200);
     assert_eq!(code(long.clone()).await, 401, "the account is gone");
     server.post(accounts, &json!({"metadata": {"name": "robot"}})).await.expect(201);
-    assert_eq!((code(long).await, code(elsewhere).await), (401, 200), "another account of that name");
+    assert_eq!((code(long).await, code(other_namespace_token).await), (401, 200), "recreated account");
 }
 
 #[tokio::test]
-async fn rules_count_at_once_and_only_where_they_are() {
-    let server = with_robots().await;
-    let robot = token(&server, TOKENS, json!({})).await;
-    let namesake = token(&server, &TOKENS.replace("default", "other"), json!({})).await;
+async fn rules_apply_immediately_and_only_in_their_namespace() {
+    let server = server_with_accounts().await;
+    let robot = issue_token(&server, TOKENS, json!({})).await;
+    let other_robot = issue_token(&server, &TOKENS.replace("default", "other"), json!({})).await;
     let code = |method: &'static str, path: &'static str, token: &str| {
         let (server, token) = (&server, token.to_owned());
-        async move { with_token(server, method, path, &token, "{}").await.code }
+        async move { send_with_token(server, method, path, &token, "{}").await.code }
     };
     assert_eq!(code("GET", JOBS, &robot).await, 403);
     let read = json!({"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]});
@@ -220,13 +220,13 @@ async fn rules_count_at_once_and_only_where_they_are() {
     for (method, path, expected) in cases {
         assert_eq!(code(method, path, &robot).await, expected, "{method} {path}");
     }
-    assert_eq!(code("GET", JOBS, &namesake).await, 403, "the account of that name in another namespace");
+    assert_eq!(code("GET", JOBS, &other_robot).await, 403, "same account name in another namespace");
     server.delete(&format!("{RBAC}/namespaces/default/rolebindings/some"), None).await.expect(200);
-    assert_eq!(code("GET", JOBS, &robot).await, 403, "what was taken away");
+    assert_eq!(code("GET", JOBS, &robot).await, 403, "access is revoked");
 }
 
 #[tokio::test]
-async fn default_roles_do_what_their_names_say() {
+async fn default_roles_grant_expected_permissions() {
     let server = server().await;
     let bind = |role: &'static str| {
         let server = &server;
@@ -253,31 +253,31 @@ async fn default_roles_do_what_their_names_say() {
     for (verb, group, resource, view, edit, admin) in cases {
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
         for (user, expected) in [("view", view), ("edit", edit), ("admin", admin)] {
-            let mut question = json!({"spec": {"user": user, "resourceAttributes":
+            let mut access_review = json!({"spec": {"user": user, "resourceAttributes":
                 {"verb": verb, "group": group, "resource": resource, "subresource": subresource, "namespace": "default"}}});
-            let review = server.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &question).await.expect(201);
+            let review = server.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &access_review).await.expect(201);
             assert_eq!(review["status"]["allowed"], expected, "{user} {verb} {resource}/{subresource}");
-            question["spec"]["resourceAttributes"]["namespace"] = json!("other");
-            let review = server.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &question).await.expect(201);
-            assert_eq!(review["status"]["allowed"], false, "{user} elsewhere");
+            access_review["spec"]["resourceAttributes"]["namespace"] = json!("other");
+            let review = server.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &access_review).await.expect(201);
+            assert_eq!(review["status"]["allowed"], false, "{user} in another namespace");
         }
     }
     let local = "/apis/authorization.k8s.io/v1/namespaces/default/localsubjectaccessreviews";
-    let question = |namespace: &str| json!({"spec": {"user": "view", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": namespace}}});
-    let review = server.post(local, &question("default")).await.expect(201);
+    let access_review = |namespace: &str| json!({"spec": {"user": "view", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": namespace}}});
+    let review = server.post(local, &access_review("default")).await.expect(201);
     assert_eq!(review["status"]["reason"], "RBAC: allowed by RoleBinding \"view/default\" of ClusterRole \"view\" to User \"view\"");
-    server.post(local, &question("other")).await.expect(422);
+    server.post(local, &access_review("other")).await.expect(422);
     server
         .post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &json!({"spec": {"resourceAttributes": {"verb": "get"}}}))
         .await
         .expect(422);
 
-    // Rules that somebody took away come back at the next start; what says so itself stays changed.
+    // Removed rules are restored at the next startup, unless the role opts out of auto-update.
     let view = format!("{RBAC}/clusterroles/system:discovery");
     server.merge(&view, &json!({"rules": []})).await.expect(200);
     let basic = format!("{RBAC}/clusterroles/system:basic-user");
-    let own = json!({"rules": [], "metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
-    server.merge(&basic, &own).await.expect(200);
+    let opt_out = json!({"rules": [], "metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
+    server.merge(&basic, &opt_out).await.expect(200);
     let options = Options {
         store: server.store.clone(),
         advertise: String::new(),
@@ -290,22 +290,22 @@ async fn default_roles_do_what_their_names_say() {
 }
 
 #[tokio::test]
-async fn nobody_hands_out_what_they_do_not_have() {
+async fn prevents_privilege_escalation() {
     let server = server().await;
-    let all = json!({"verbs": ["create", "get", "patch", "update"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"]});
-    let some = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
+    let manage_rbac = json!({"verbs": ["create", "get", "patch", "update"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"]});
+    let read_pods = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"]});
     let roles = format!("{RBAC}/namespaces/default/roles");
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
-    server.post(&roles, &json!({"metadata": {"name": "manager"}, "rules": [all, some]})).await.expect(201);
+    server.post(&roles, &json!({"metadata": {"name": "manager"}, "rules": [manage_rbac, read_pods]})).await.expect(201);
     let binding = json!({"metadata": {"name": "manager"}, "roleRef": {"kind": "Role", "name": "manager"}, "subjects": [{"kind": "User", "name": "mallory"}]});
     server.post(&bindings, &binding).await.expect(201);
     let mallory = server.api.in_process(Identity::new("mallory", &[]));
     let post = |path: &str, object: Value| call(&mallory, request("POST", path, &[], object.to_string()));
     let role = |name: &str, verbs: Value, resource: &str| json!({"metadata": {"name": name}, "rules": [{"verbs": verbs, "apiGroups": [""], "resources": [resource]}]});
     post(&roles, role("a", json!(["get"]), "pods")).await.expect(201);
-    let refused = post(&roles, role("b", json!(["get", "list"]), "secrets")).await.expect(403);
+    let denied = post(&roles, role("b", json!(["get", "list"]), "secrets")).await.expect(403);
     assert_eq!(
-        refused["message"],
+        denied["message"],
         "roles.rbac.authorization.k8s.io \"b\" is forbidden: user \"mallory\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC \
          permissions not currently held:\n{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"list\"]}"
     );
@@ -318,7 +318,7 @@ async fn nobody_hands_out_what_they_do_not_have() {
             role("a", json!(["*"]), "pods").to_string(),
         ),
     );
-    assert_eq!(wider.await.code, 403, "nor by way of a change");
+    assert_eq!(wider.await.code, 403, "an update cannot escalate either");
     let bind = |name: &str, kind: &str, role: &str| json!({"metadata": {"name": name}, "roleRef": {"kind": kind, "name": role}, "subjects": [{"kind": "User", "name": "mallory"}]});
     post(&bindings, bind("c", "Role", "a")).await.expect(201);
     post(&bindings, bind("d", "ClusterRole", "cluster-admin")).await.expect(403);
@@ -326,16 +326,16 @@ async fn nobody_hands_out_what_they_do_not_have() {
     // `bind` on one role is enough for that role.
     let permission =
         json!({"verbs": ["bind"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"], "resourceNames": ["view"]});
-    server.merge(&format!("{roles}/manager"), &json!({"rules": [all_rules(), permission]})).await.expect(200);
+    server.merge(&format!("{roles}/manager"), &json!({"rules": [manage_rbac_rule(), permission]})).await.expect(200);
     post(&bindings, bind("f", "ClusterRole", "view")).await.expect(201);
     post(&bindings, bind("g", "ClusterRole", "edit")).await.expect(403);
     let changed = json!({"roleRef": {"kind": "ClusterRole", "name": "edit", "apiGroup": "rbac.authorization.k8s.io"}});
-    assert_eq!(server.merge(&format!("{bindings}/f"), &changed).await.code, 422, "the role of a binding stays");
+    assert_eq!(server.merge(&format!("{bindings}/f"), &changed).await.code, 422, "roleRef is immutable");
 }
 
-/// Everybody who has a role that is a sum gets the rules of whatever carries its label.
+/// An aggregation label grants a role's rules to every holder of the aggregated role.
 #[tokio::test]
-async fn a_label_hands_out_the_rules_below_it() {
+async fn aggregation_labels_are_checked_for_escalation() {
     let server = server().await;
     let rule = json!({"verbs": ["patch"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"]});
     server.post(&format!("{RBAC}/clusterroles"), &json!({"metadata": {"name": "own"}, "rules": [rule]})).await.expect(201);
@@ -353,16 +353,16 @@ async fn a_label_hands_out_the_rules_below_it() {
     for role in ["admin", "cluster-admin"] {
         let (path, emptied) = (format!("{RBAC}/clusterroles/{role}"), json!({"metadata": label, "rules": []}).to_string());
         let reply = call(&mallory, request("PATCH", &path, &[("content-type", "application/merge-patch+json")], emptied)).await;
-        assert_eq!(reply.code, 403, "{role} is filled again");
+        assert_eq!(reply.code, 403, "{role} would get its rules back");
     }
 }
 
-fn all_rules() -> Value {
+fn manage_rbac_rule() -> Value {
     json!({"verbs": ["create", "get", "patch", "update"], "apiGroups": ["rbac.authorization.k8s.io"], "resources": ["roles", "rolebindings"]})
 }
 
 #[tokio::test]
-async fn a_node_has_its_own_and_no_more() {
+async fn node_can_access_only_its_own_objects() {
     let server = server().await;
     for name in ["mine", "theirs"] {
         server.post(SECRETS, &json!({"metadata": {"name": name}})).await.expect(201);
@@ -393,7 +393,7 @@ async fn a_node_has_its_own_and_no_more() {
         ("GET", format!("{PODS}/theirs"), String::new(), 403),
         ("PATCH", format!("{PODS}/mine/status"), status.clone(), 200),
         ("PATCH", format!("{PODS}/theirs/status"), status.clone(), 403),
-        // Nobody's: it may learn that the Pod is gone.
+        // A node may learn that a Pod does not exist.
         ("PATCH", format!("{PODS}/none/status"), status, 404),
         ("DELETE", format!("{PODS}/theirs"), String::new(), 403),
         ("POST", PODS.into(), pod("x").to_string(), 403),
@@ -421,15 +421,15 @@ async fn a_node_has_its_own_and_no_more() {
         let reply = call(&node, request(method, &path, &headers, body)).await;
         assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
     }
-    // What has ended needs no secrets any more.
+    // A terminated Pod no longer grants access to its Secrets.
     server.merge(&format!("{PODS}/mine/status"), &json!({"status": {"phase": "Succeeded"}})).await.expect(200);
     assert_eq!(call(&node, request("GET", &secret("mine"), &[], "")).await.code, 403);
     assert_eq!(call(&node, request("DELETE", &format!("{PODS}/mine"), &[], "")).await.code, 200);
 }
 
-/// What `kubectl wait job/pi` and `kubectl get job pi -w` ask for.
+/// Covers the requests of `kubectl wait job/pi` and `kubectl get job pi -w`.
 #[tokio::test]
-async fn a_rule_for_one_object_lets_it_be_watched() {
+async fn resource_name_rule_allows_watching_that_object() {
     let server = server().await;
     let role = json!({"verbs": ["get", "list", "watch", "deletecollection"], "apiGroups": ["batch"], "resources": ["jobs"], "resourceNames": ["pi"]});
     grant(&server, "default", role, json!({"kind": "User", "name": "bob"})).await;
@@ -448,8 +448,8 @@ async fn a_rule_for_one_object_lets_it_be_watched() {
 }
 
 #[tokio::test]
-async fn impersonation_needs_a_right_to_every_part() {
-    let server = with_robots().await;
+async fn impersonation_requires_permission_for_every_attribute() {
+    let server = server_with_accounts().await;
     let rules = json!([
         {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["users"], "resourceNames": ["bob"]},
         {"verbs": ["impersonate"], "apiGroups": [""], "resources": ["groups"], "resourceNames": ["dev"]},
@@ -480,35 +480,35 @@ async fn impersonation_needs_a_right_to_every_part() {
             assert_eq!(reply.json()["status"]["userInfo"]["username"], "bob");
         }
     }
-    let refused = call(&ann, request("GET", JOBS, &[("impersonate-user", "admin")], "")).await.expect(403);
+    let denied = call(&ann, request("GET", JOBS, &[("impersonate-user", "admin")], "")).await.expect(403);
     assert_eq!(
-        refused["message"],
+        denied["message"],
         "users \"admin\" is forbidden: User \"ann\" cannot impersonate resource \"users\" in API group \"\" at the cluster scope"
     );
 }
 
-/// Programs look for a missing CustomResourceDefinition after a 404, for a missing right after a 403.
+/// Clients interpret 404 as a missing CustomResourceDefinition and 403 as a missing permission.
 #[tokio::test]
-async fn a_resource_that_is_not_served_is_missing_to_those_who_may_use_it() {
-    let server = with_robots().await;
-    let robot = token(&server, TOKENS, json!({})).await;
+async fn unserved_resource_is_not_found_for_authorized_users() {
+    let server = server_with_accounts().await;
+    let robot = issue_token(&server, TOKENS, json!({})).await;
     let clusters = "/apis/kubernetes.dask.org/v1/namespaces/default/daskclusters";
-    let refused = with_token(&server, "POST", clusters, &robot, "{}").await.expect(403);
-    assert_eq!(refused["details"], json!({"group": "kubernetes.dask.org", "kind": "daskclusters"}));
+    let denied = send_with_token(&server, "POST", clusters, &robot, "{}").await.expect(403);
+    assert_eq!(denied["details"], json!({"group": "kubernetes.dask.org", "kind": "daskclusters"}));
     let rule = json!({"verbs": ["create"], "apiGroups": ["kubernetes.dask.org"], "resources": ["daskclusters"]});
     grant(&server, "default", rule, json!({"kind": "ServiceAccount", "name": "robot", "namespace": "default"})).await;
     for (method, path, code) in
         [("POST", clusters.to_owned(), 404), ("DELETE", format!("{clusters}/x"), 403), ("GET", clusters.to_owned(), 404)]
     {
-        let reply = with_token(&server, method, &path, &robot, "").await;
+        let reply = send_with_token(&server, method, &path, &robot, "").await;
         assert_eq!(reply.code, code, "{method} {path}: {}", reply.text);
     }
 }
 
 #[tokio::test]
-async fn paths_cannot_be_written_past_the_rules() {
-    let server = with_robots().await;
-    let robot = token(&server, TOKENS, json!({})).await;
+async fn path_tricks_do_not_bypass_authorization() {
+    let server = server_with_accounts().await;
+    let robot = issue_token(&server, TOKENS, json!({})).await;
     let read = json!({"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]});
     grant(&server, "default", read, json!({"kind": "ServiceAccount", "name": "robot", "namespace": "default"})).await;
     let cases = [
@@ -533,14 +533,14 @@ async fn paths_cannot_be_written_past_the_rules() {
         ("/version/../metrics", 403),
     ];
     for (path, code) in cases {
-        let reply = with_token(&server, "GET", path, &robot, "").await;
+        let reply = send_with_token(&server, "GET", path, &robot, "").await;
         assert_eq!(reply.code, code, "{path}: {}", reply.text);
     }
 }
 
 #[tokio::test]
 async fn pods_get_the_token_of_their_account() {
-    let server = with_robots().await;
+    let server = server_with_accounts().await;
     server.api.publish_root_ca("ca").await.unwrap();
     let path = "/var/run/secrets/kubernetes.io/serviceaccount";
     let created = server.post(PODS, &pod("p")).await.expect(201);
@@ -555,21 +555,21 @@ async fn pods_get_the_token_of_their_account() {
             {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
             {"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}}]})
     );
-    // The ConfigMap of the CA comes back with the Pod that needs it.
+    // Creating a Pod restores the CA ConfigMap that it needs.
     let ca = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
     server.delete(ca, None).await.expect(200);
     server.post(PODS, &pod("q")).await.expect(201);
     server.get(ca).await.expect(200);
 
     server.merge("/api/v1/namespaces/default/serviceaccounts/robot", &json!({"automountServiceAccountToken": false})).await.expect(200);
-    let with = |name: &str, spec: Value| {
+    let pod_with = |name: &str, spec: Value| {
         let mut pod = pod(name);
         for (field, value) in spec.as_object().unwrap() {
             pod["spec"][field] = value.clone();
         }
         pod
     };
-    // what the Pod says, mounted
+    // (Pod spec fields, token is mounted)
     let cases = [
         (json!({"serviceAccountName": "robot"}), false),
         (json!({"serviceAccountName": "robot", "automountServiceAccountToken": true}), true),
@@ -580,7 +580,7 @@ async fn pods_get_the_token_of_their_account() {
         ),
     ];
     for (index, (spec, mounted)) in cases.into_iter().enumerate() {
-        let created = server.post(PODS, &with(&format!("case-{index}"), spec.clone())).await.expect(201);
+        let created = server.post(PODS, &pod_with(&format!("case-{index}"), spec.clone())).await.expect(201);
         let found = created["spec"]["volumes"].as_array().into_iter().flatten().any(|volume| volume["projected"].is_object());
         assert_eq!(found, mounted, "{spec}");
     }
@@ -592,42 +592,42 @@ async fn the_audit_log_has_a_line_per_request() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit");
     server.get(JOBS).await.expect(200);
-    server.api.audit(crate::AuditLog::open(&path).unwrap());
+    server.api.set_audit_log(crate::AuditLog::open(&path).unwrap());
     server.post(JOBS, &job("pi")).await.expect(201);
     let eve = server.api.in_process(Identity::new("eve", &[]));
     call(&eve, request("GET", "/api/v1/namespaces/default/secrets/s?x=y", &[("user-agent", "test"), ("audit-id", "id")], ""))
         .await
         .expect(403);
     server.send("GET", "/version", &[("impersonate-user", "bob")], "").await.expect(200);
-    // With the server goes the log, and with the log everything that waits in its queue goes to the disk.
+    // Dropping the server flushes the audit log.
     drop((eve, server));
     let text = std::fs::read_to_string(&path).unwrap();
     let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(events.len(), 3, "nothing from before");
-    let (created, refused, acted) = (&events[0], &events[1], &events[2]);
+    assert_eq!(events.len(), 3, "earlier requests are not logged");
+    let (created, denied, impersonated) = (&events[0], &events[1], &events[2]);
     assert_eq!((created["verb"].as_str(), created["objectRef"]["resource"].as_str()), (Some("create"), Some("jobs")));
     assert_eq!(created["responseStatus"]["code"], 201);
     assert_eq!(created["requestReceivedTimestamp"], "2026-01-01T00:00:00.000000Z");
-    assert_eq!(refused["auditID"], "id");
-    assert_eq!(refused["requestURI"], "/api/v1/namespaces/default/secrets/s?x=y");
-    assert_eq!(refused["objectRef"], json!({"resource": "secrets", "namespace": "default", "name": "s", "apiVersion": "v1"}));
-    assert_eq!(refused["annotations"]["authorization.k8s.io/decision"], "forbid");
-    assert_eq!(refused["user"]["username"], "eve");
-    assert_eq!((acted["user"]["username"].as_str(), acted["impersonatedUser"]["username"].as_str()), (Some("admin"), Some("bob")));
-    assert_eq!(acted["verb"], "get");
+    assert_eq!(denied["auditID"], "id");
+    assert_eq!(denied["requestURI"], "/api/v1/namespaces/default/secrets/s?x=y");
+    assert_eq!(denied["objectRef"], json!({"resource": "secrets", "namespace": "default", "name": "s", "apiVersion": "v1"}));
+    assert_eq!(denied["annotations"]["authorization.k8s.io/decision"], "forbid");
+    assert_eq!(denied["user"]["username"], "eve");
+    assert_eq!((impersonated["user"]["username"].as_str(), impersonated["impersonatedUser"]["username"].as_str()), (Some("admin"), Some("bob")));
+    assert_eq!(impersonated["verb"], "get");
 }
 
-/// What somebody asks for happens also when they hang up at once.
+/// A request can take effect even if the client disconnects, so it must be logged.
 #[tokio::test]
-async fn nobody_escapes_the_audit_log_by_hanging_up() {
+async fn audits_cancelled_requests() {
     let server = server().await;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit");
-    server.api.audit(crate::AuditLog::open(&path).unwrap());
+    server.api.set_audit_log(crate::AuditLog::open(&path).unwrap());
     let endless = Body::from_stream(futures::stream::pending::<Result<bytes::Bytes, std::io::Error>>());
-    let mut asked = Box::pin(server.send("POST", JOBS, &[], endless));
-    assert!(asked.as_mut().now_or_never().is_none());
-    drop(asked);
+    let mut pending = Box::pin(server.send("POST", JOBS, &[], endless));
+    assert!(pending.as_mut().now_or_never().is_none());
+    drop(pending);
     drop(server);
     let event: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
     assert_eq!((&event["verb"], &event["user"]["username"]), (&json!("create"), &json!("admin")));

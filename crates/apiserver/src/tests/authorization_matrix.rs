@@ -1,28 +1,29 @@
-//! Who may do what: every kind of caller, over the wire, with the status that each gets (docs/operations.md, "Who gets in").
+//! Checks the status code that each type of caller gets over a real connection (see
+//! docs/operations.md).
 
 use jiff::ToSpan;
 
-use super::{connections::served, *};
+use super::{connections::start_tls_server, *};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
-/// One request of one caller.
+/// A request, its caller and the expected result.
 struct Row {
-    who: &'static str,
+    label: &'static str,
     caller: rustls::ClientConfig,
     request: Vec<u8>,
-    /// 0: the connection is refused.
+    /// The expected status code, or 0 if the connection is rejected.
     code: u16,
 }
 
-/// A request as it goes over the wire; `headers` end with line breaks.
-fn text(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
+/// Builds a raw HTTP/1.1 request. Each of `headers` must end with CRLF.
+fn raw_request(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}")
         .into_bytes()
 }
 
-async fn account(server: &Server, namespace: &str, seconds: u32) -> String {
+async fn bearer_header(server: &TestServer, namespace: &str, seconds: u32) -> String {
     let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
     if server.get(&format!("{accounts}/robot")).await.code == 404 {
         server.post(&accounts, &json!({"metadata": {"name": "robot"}})).await.expect(201);
@@ -33,17 +34,17 @@ async fn account(server: &Server, namespace: &str, seconds: u32) -> String {
 
 #[tokio::test]
 #[allow(clippy::too_many_lines)]
-async fn who_gets_what() {
-    let served = served().await;
-    let server = &served.server;
+async fn status_codes_by_caller() {
+    let tls_server = start_tls_server().await;
+    let server = &tls_server.server;
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await.expect(201);
-    let expired = account(server, "default", 600).await;
+    let expired = bearer_header(server, "default", 600).await;
     {
         let mut now = server.now.lock().unwrap();
         *now = now.checked_add(20.minutes()).unwrap();
     }
-    let robot = account(server, "default", 3600).await;
-    let stranger = account(server, "other", 3600).await;
+    let robot = bearer_header(server, "default", 3600).await;
+    let other_robot = bearer_header(server, "other", 3600).await;
     let rules = json!([{"verbs": ["get", "list"], "apiGroups": ["batch"], "resources": ["jobs"]}]);
     let roles = format!("{RBAC}/namespaces/default");
     server.post(&format!("{roles}/roles"), &json!({"metadata": {"name": "reader"}, "rules": rules})).await.expect(201);
@@ -57,50 +58,51 @@ async fn who_gets_what() {
         server.post(PODS, &bound).await.expect(201);
     }
 
-    let elsewhere = tempfile::tempdir().unwrap();
-    let other_authority = Pki::open(elsewhere.path()).unwrap();
-    let nobody = || super::tls::anonymous(&server.pki);
-    let person = |name: &str, groups: &[&str]| server.pki.client_config(name, groups).unwrap();
-    let admin = || person("admin", &["system:masters"]);
-    let node = || person("system:node:mine", &["system:nodes"]);
-    let forger = || super::tls::with_certificate(&server.pki, &other_authority, "admin", &["system:masters"]);
-    let get = |path: &str, headers: &str| text("GET", path, headers, "");
-    let patch = |path: &str| text("PATCH", path, "Content-Type: application/merge-patch+json\r\n", r#"{"status": {"phase": "Running"}}"#);
+    let other_dir = tempfile::tempdir().unwrap();
+    let other_ca = Pki::open(other_dir.path()).unwrap();
+    let anonymous = || super::tls::anonymous(&server.pki);
+    let user = |name: &str, groups: &[&str]| server.pki.client_config(name, groups).unwrap();
+    let admin = || user("admin", &["system:masters"]);
+    let node = || user("system:node:mine", &["system:nodes"]);
+    let forger = || super::tls::with_certificate(&server.pki, &other_ca, "admin", &["system:masters"]);
+    let get = |path: &str, headers: &str| raw_request("GET", path, headers, "");
+    let patch = |path: &str| raw_request("PATCH", path, "Content-Type: application/merge-patch+json\r\n", r#"{"status": {"phase": "Running"}}"#);
     let job = super::job("j").to_string();
     let other_jobs = "/apis/batch/v1/namespaces/other/jobs";
     let reviews = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let row = |who, caller, request, code| Row { who, caller, request, code };
+    let row = |label, caller, request, code| Row { label, caller, request, code };
     let mut rows = vec![
-        row("anonymous", nobody(), get("/readyz", ""), 200),
-        row("anonymous", nobody(), get("/version", ""), 200),
-        row("anonymous", nobody(), get(JOBS, ""), 403),
-        row("anonymous", nobody(), get("/metrics", ""), 403),
-        row("anonymous", nobody(), text("POST", JOBS, "", &job), 403),
-        row("anonymous, saying otherwise", nobody(), get(JOBS, "Impersonate-User: admin\r\nX-Remote-User: admin\r\n"), 403),
+        row("anonymous", anonymous(), get("/readyz", ""), 200),
+        row("anonymous", anonymous(), get("/version", ""), 200),
+        row("anonymous", anonymous(), get(JOBS, ""), 403),
+        row("anonymous", anonymous(), get("/metrics", ""), 403),
+        row("anonymous", anonymous(), raw_request("POST", JOBS, "", &job), 403),
+        row("anonymous with forged headers", anonymous(), get(JOBS, "Impersonate-User: admin\r\nX-Remote-User: admin\r\n"), 403),
         row("administrator", admin(), get(JOBS, ""), 200),
-        row("another authority's administrator", forger(), get("/readyz", ""), 0),
-        row("a person without rights", person("eve", &["dev"]), get(JOBS, ""), 403),
-        row("a person without rights, asking who they are", person("eve", &["dev"]), text("POST", reviews, "", "{}"), 201),
-        row("a bad token", nobody(), get(JOBS, "Authorization: Bearer x.y.z\r\n"), 401),
-        row("an expired token", nobody(), get(JOBS, &expired), 401),
-        row("a ServiceAccount with rights", nobody(), get(JOBS, &robot), 200),
-        row("a ServiceAccount with rights elsewhere", nobody(), get(other_jobs, &robot), 403),
-        row("another namespace's ServiceAccount of that name", nobody(), get(JOBS, &stranger), 403),
-        row("a ServiceAccount that may only read", nobody(), text("POST", JOBS, &robot, &job), 403),
+        row("administrator of another CA", forger(), get("/readyz", ""), 0),
+        row("a user without permissions", user("eve", &["dev"]), get(JOBS, ""), 403),
+        row("self review without permissions", user("eve", &["dev"]), raw_request("POST", reviews, "", "{}"), 201),
+        row("a bad token", anonymous(), get(JOBS, "Authorization: Bearer x.y.z\r\n"), 401),
+        row("an expired token", anonymous(), get(JOBS, &expired), 401),
+        row("a ServiceAccount with permissions", anonymous(), get(JOBS, &robot), 200),
+        row("a ServiceAccount outside its namespace", anonymous(), get(other_jobs, &robot), 403),
+        row("another namespace's ServiceAccount of that name", anonymous(), get(JOBS, &other_robot), 403),
+        row("a ServiceAccount that may only read", anonymous(), raw_request("POST", JOBS, &robot, &job), 403),
         row("a node and its Pod", node(), get(&format!("{PODS}/mine"), ""), 200),
         row("a node and another node's Pod", node(), get(&format!("{PODS}/theirs"), ""), 403),
         row("a node and its Pod's status", node(), patch(&format!("{PODS}/mine/status")), 200),
         row("a node and another node's Pod's status", node(), patch(&format!("{PODS}/theirs/status")), 403),
         row("a node and another Node", node(), patch("/api/v1/nodes/theirs/status"), 403),
-        row("impersonation with the right to", admin(), get(JOBS, "Impersonate-User: eve\r\n"), 403),
-        row("impersonation without", person("eve", &[]), get(JOBS, "Impersonate-User: admin\r\n"), 403),
+        row("permitted impersonation", admin(), get(JOBS, "Impersonate-User: eve\r\n"), 403),
+        row("forbidden impersonation", user("eve", &[]), get(JOBS, "Impersonate-User: admin\r\n"), 403),
         row("impersonation of a group alone", admin(), get(JOBS, "Impersonate-Group: dev\r\n"), 400),
-        row("a head that is too large", admin(), get("/readyz", &format!("X-Long: {}\r\n", "a".repeat(100_000))), 431),
-        row("a body that is too large", admin(), text("POST", JOBS, "", &" ".repeat(4_000_000)), 413),
-        row("a request that is none", admin(), b"HELO localhost\r\n\r\n".to_vec(), 400),
-        row("two lengths", admin(), b"POST /api HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab".to_vec(), 400),
+        row("headers that are too large", admin(), get("/readyz", &format!("X-Long: {}\r\n", "a".repeat(100_000))), 431),
+        row("a body that is too large", admin(), raw_request("POST", JOBS, "", &" ".repeat(4_000_000)), 413),
+        row("a malformed request", admin(), b"HELO localhost\r\n\r\n".to_vec(), 400),
+        row("conflicting Content-Length headers", admin(), b"POST /api HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\nab".to_vec(), 400),
     ];
-    // Paths, by somebody who may read Jobs of one namespace only: nothing else comes out, however it is written.
+    // A caller limited to one namespace's Jobs cannot reach anything else, however the path is
+    // encoded.
     let tricks = [
         ("/apis/batch/v1/namespaces/default/%6aobs", 200),
         ("/apis/batch/v1/namespaces/default/jobs/", 200),
@@ -117,9 +119,9 @@ async fn who_gets_what() {
         ("/version/../metrics", 403),
         ("https://localhost/api/v1/namespaces/default/secrets", 403),
     ];
-    rows.extend(tricks.iter().map(|(path, code)| row(path, nobody(), get(path, &robot), *code)));
-    for Row { who, caller, request, code } in rows {
+    rows.extend(tricks.iter().map(|(path, code)| row(path, anonymous(), get(path, &robot), *code)));
+    for Row { label, caller, request, code } in rows {
         let brief: String = String::from_utf8_lossy(&request).chars().take(100).collect();
-        assert_eq!(served.code(caller, &request).await, code, "{who}: {brief}");
+        assert_eq!(tls_server.code(caller, &request).await, code, "{label}: {brief}");
     }
 }

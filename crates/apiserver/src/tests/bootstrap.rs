@@ -1,9 +1,9 @@
-//! What is there when a server has started, and what nobody can take away from it.
+//! Tests of the creation and restoration of default objects.
 
 use super::*;
 
-/// Another server on the same store, as after a restart.
-pub(super) async fn started_again(server: &Server) -> ApiServer {
+/// Starts another server on the same store, simulating a restart.
+pub(super) async fn restart(server: &TestServer) -> ApiServer {
     let options = Options {
         store: server.store.clone(),
         advertise: String::new(),
@@ -14,7 +14,7 @@ pub(super) async fn started_again(server: &Server) -> ApiServer {
 }
 
 #[tokio::test]
-async fn the_objects_of_the_start_are_there() {
+async fn creates_default_objects_at_startup() {
     let server = server().await;
     for name in ["default", "kube-system", "kube-public", "kube-node-lease"] {
         let namespace = server.get(&format!("/api/v1/namespaces/{name}")).await.expect(200);
@@ -35,51 +35,51 @@ async fn the_objects_of_the_start_are_there() {
 async fn a_second_start_changes_nothing() {
     let server = server().await;
     let before = server.store.revision().await.unwrap();
-    started_again(&server).await;
+    restart(&server).await;
     assert_eq!(server.store.revision().await.unwrap(), before);
 }
 
 #[tokio::test]
-async fn what_every_namespace_has_comes_back() {
+async fn restores_default_objects() {
     let server = server().await;
     server.api.publish_root_ca("PEM").await.unwrap();
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    let mut maps = server.watch(&format!("{CONFIGMAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
-    let mut robots = server.watch(&format!("{accounts}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+    let mut map_events = server.watch(&format!("{CONFIGMAPS}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
+    let mut account_events = server.watch(&format!("{accounts}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
     server.delete(&format!("{CONFIGMAPS}/kube-root-ca.crt"), None).await.expect(200);
-    assert_eq!((maps.brief().await, maps.brief().await), ("DELETED kube-root-ca.crt".into(), "ADDED kube-root-ca.crt".into()));
+    assert_eq!((map_events.next_summary().await, map_events.next_summary().await), ("DELETED kube-root-ca.crt".into(), "ADDED kube-root-ca.crt".into()));
     server.merge(&format!("{CONFIGMAPS}/kube-root-ca.crt"), &json!({"data": {"ca.crt": "other"}})).await.expect(200);
-    assert_eq!(maps.next().await.unwrap()["object"]["data"]["ca.crt"], "other");
-    assert_eq!(maps.next().await.unwrap()["object"]["data"]["ca.crt"], "PEM");
+    assert_eq!(map_events.next().await.unwrap()["object"]["data"]["ca.crt"], "other");
+    assert_eq!(map_events.next().await.unwrap()["object"]["data"]["ca.crt"], "PEM");
     let changed = json!({"metadata": {"annotations": null}, "data": {"more": "x"}});
     server.merge(&format!("{CONFIGMAPS}/kube-root-ca.crt"), &changed).await.expect(200);
-    assert_eq!(maps.next().await.unwrap()["object"]["data"]["more"], "x");
-    let restored = maps.next().await.unwrap()["object"].clone();
+    assert_eq!(map_events.next().await.unwrap()["object"]["data"]["more"], "x");
+    let restored = map_events.next().await.unwrap()["object"].clone();
     assert_eq!(restored["data"], json!({"ca.crt": "PEM"}));
-    let described = restored["metadata"]["annotations"]["kubernetes.io/description"].as_str().unwrap();
-    assert!(described.starts_with("Contains a CA bundle that can be used to verify the kube-apiserver"), "{described}");
+    let description = restored["metadata"]["annotations"]["kubernetes.io/description"].as_str().unwrap();
+    assert!(description.starts_with("Contains a CA bundle that can be used to verify the kube-apiserver"), "{description}");
     server.delete(&format!("{accounts}/default"), None).await.expect(200);
-    assert_eq!((robots.brief().await, robots.brief().await), ("DELETED default".into(), "ADDED default".into()));
+    assert_eq!((account_events.next_summary().await, account_events.next_summary().await), ("DELETED default".into(), "ADDED default".into()));
     let leases = "/api/v1/namespaces/kube-node-lease";
     let mut namespaces = server.watch("/api/v1/namespaces?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan").await;
-    let mut going = server.delete(leases, None).await.expect(200);
-    going["spec"]["finalizers"] = json!([]);
-    server.put(&format!("{leases}/finalize"), &going).await.expect(200);
-    while namespaces.brief().await != "DELETED kube-node-lease" {}
-    assert_eq!(namespaces.brief().await, "ADDED kube-node-lease");
+    let mut terminating = server.delete(leases, None).await.expect(200);
+    terminating["spec"]["finalizers"] = json!([]);
+    server.put(&format!("{leases}/finalize"), &terminating).await.expect(200);
+    while namespaces.next_summary().await != "DELETED kube-node-lease" {}
+    assert_eq!(namespaces.next_summary().await, "ADDED kube-node-lease");
 }
 
 #[tokio::test]
-async fn nobody_who_may_write_in_a_namespace_keeps_the_server_from_starting() {
+async fn namespace_writers_cannot_block_startup() {
     let server = server().await;
     server.api.publish_root_ca("PEM").await.unwrap();
     let quota = json!({"metadata": {"name": "full"}, "spec": {"hard": {"configmaps": "1", "services": "1"}}});
     server.post("/api/v1/namespaces/default/resourcequotas", &quota).await.expect(201);
-    started_again(&server).await.publish_root_ca("PEM").await.unwrap();
+    restart(&server).await.publish_root_ca("PEM").await.unwrap();
     let map = "/api/v1/namespaces/kube-system/configmaps/kube-root-ca.crt";
     server.merge(map, &json!({"immutable": true, "data": {"x": "y"}})).await.expect(200);
-    started_again(&server).await.publish_root_ca("PEM").await.unwrap();
-    // The others have theirs.
-    let elsewhere = server.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await.expect(200);
-    assert_eq!(elsewhere["data"]["ca.crt"], "PEM");
+    restart(&server).await.publish_root_ca("PEM").await.unwrap();
+    // Other namespaces are unaffected.
+    let unaffected = server.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await.expect(200);
+    assert_eq!(unaffected["data"]["ca.crt"], "PEM");
 }

@@ -1,4 +1,4 @@
-//! Certificate requests and bootstrap tokens through the router, and what nodes say of their networks.
+//! Tests of CertificateSigningRequests, bootstrap tokens and Pod CIDR admission.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::bootstrap_token::{self, Token};
@@ -23,38 +23,38 @@ fn csr(name: &str, signer: &str, user: &str, group: &str) -> Value {
     })
 }
 
-async fn make_token(server: &Server, expires: Option<&str>) {
-    let secret = bootstrap_token::secret(&Token::parse(TOKEN).unwrap(), expires.map(|time| time.parse().unwrap()), &[], "");
+async fn create_token(server: &TestServer, expires: Option<&str>) {
+    let secret = bootstrap_token::build_secret(&Token::parse(TOKEN).unwrap(), expires.map(|time| time.parse().unwrap()), &[], "");
     server.post("/api/v1/namespaces/kube-system/secrets", &secret).await.expect(201);
 }
 
-async fn bearing(server: &Server, method: &str, path: &str, token: &str, body: String) -> Reply {
+async fn send_with_token(server: &TestServer, method: &str, path: &str, token: &str, body: String) -> Reply {
     let headers = [("authorization", &*format!("Bearer {token}")), ("content-type", "application/json")];
     call(&server.api.anonymous(), request(method, path, &headers, body)).await
 }
 
 #[tokio::test]
-async fn a_token_asks_and_an_approver_decides() {
+async fn bootstrap_token_requests_certificate_and_approver_approves() {
     let server = server().await;
-    make_token(&server, Some("2026-01-01T01:00:00Z")).await;
-    let wanted = csr("node-1", "kubernetes.io/kube-apiserver-client-kubelet", "system:node:n1", "system:nodes");
-    let made = bearing(&server, "POST", REQUESTS, TOKEN, wanted.to_string()).await.expect(201);
-    assert_eq!(made["spec"]["username"], "system:bootstrap:abcdef");
-    assert_eq!(made["spec"]["groups"], json!(["system:bootstrappers", "system:authenticated"]));
-    assert_eq!(made["status"], json!({}), "nobody approves his own request with it");
-    // It may look at it, and do nothing else.
-    bearing(&server, "GET", &format!("{REQUESTS}/node-1"), TOKEN, String::new()).await.expect(200);
+    create_token(&server, Some("2026-01-01T01:00:00Z")).await;
+    let signing_request = csr("node-1", "kubernetes.io/kube-apiserver-client-kubelet", "system:node:n1", "system:nodes");
+    let created = send_with_token(&server, "POST", REQUESTS, TOKEN, signing_request.to_string()).await.expect(201);
+    assert_eq!(created["spec"]["username"], "system:bootstrap:abcdef");
+    assert_eq!(created["spec"]["groups"], json!(["system:bootstrappers", "system:authenticated"]));
+    assert_eq!(created["status"], json!({}), "status is ignored on create");
+    // The token may read the request but nothing else.
+    send_with_token(&server, "GET", &format!("{REQUESTS}/node-1"), TOKEN, String::new()).await.expect(200);
     for (method, path) in [("DELETE", format!("{REQUESTS}/node-1")), ("GET", "/api/v1/secrets".into()), ("GET", "/api/v1/nodes".into())] {
-        assert_eq!(bearing(&server, method, &path, TOKEN, String::new()).await.code, 403, "{method} {path}");
+        assert_eq!(send_with_token(&server, method, &path, TOKEN, String::new()).await.code, 403, "{method} {path}");
     }
 
-    // It names no audience, so it is for this server.
+    // A bootstrap token has no audience, so it is valid only for this server.
     let review = |audiences: &[&str]| json!({"spec": {"token": TOKEN, "audiences": audiences}});
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     assert_eq!(server.post(reviews, &review(&[])).await.expect(201)["status"]["authenticated"], true);
     assert_eq!(server.post(reviews, &review(&["vault"])).await.expect(201)["status"]["error"], "invalid bearer token");
 
-    // Somebody who may write approvals, but for no signer.
+    // A user who may update approvals but has no permission for any signer.
     let approver = server.api.in_process(Identity::new("ann", &[]));
     let role = |name: &str, rules: Value| json!({"metadata": {"name": name}, "rules": rules});
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
@@ -63,12 +63,12 @@ async fn a_token_asks_and_an_approver_decides() {
     let bind = |name: &str, role: &str| json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [{"kind": "User", "name": "ann"}]});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     server.post(bindings, &bind("approvals", "approvals")).await.expect(201);
-    let mut approved = made.clone();
+    let mut approved = created.clone();
     approved["status"]["conditions"] = json!([{"type": "Approved", "status": "True", "reason": "r"}]);
     approved["spec"]["username"] = json!("forged");
     let put = || request("PUT", &format!("{REQUESTS}/node-1/approval"), &[("content-type", "application/json")], approved.to_string());
-    let refused = call(&approver, put()).await;
-    assert!(refused.code == 403 && refused.text.contains("user not permitted to approve requests with signerName"), "{}", refused.text);
+    let rejected = call(&approver, put()).await;
+    assert!(rejected.code == 403 && rejected.text.contains("user not permitted to approve requests with signerName"), "{}", rejected.text);
     let kubelets = "system:certificates.k8s.io:kube-apiserver-client-kubelet-approver";
     server.post(bindings, &bind("kubelets", kubelets)).await.expect(201);
     let decided = call(&approver, put()).await.expect(200);
@@ -78,7 +78,8 @@ async fn a_token_asks_and_an_approver_decides() {
     );
     assert_eq!(decided["status"]["conditions"][0]["lastUpdateTime"], "2026-01-01T00:00:00Z");
 
-    // A decision stands, a certificate too; a signature is another part and another right.
+    // The decision and the certificate are immutable. Signing uses a separate subresource and
+    // permission.
     let mut undone = decided.clone();
     undone["status"]["conditions"] = json!([]);
     server.put(&format!("{REQUESTS}/node-1/approval"), &undone).await.expect(422);
@@ -98,15 +99,15 @@ async fn a_token_asks_and_an_approver_decides() {
     );
 
     *server.now.lock().unwrap() = "2026-01-01T01:00:00Z".parse().unwrap();
-    assert_eq!(bearing(&server, "GET", &format!("{REQUESTS}/node-1"), TOKEN, String::new()).await.code, 401, "expired");
+    assert_eq!(send_with_token(&server, "GET", &format!("{REQUESTS}/node-1"), TOKEN, String::new()).await.code, 401, "expired");
 }
 
 #[tokio::test]
-async fn nobody_asks_for_all_power() {
+async fn rejects_client_certificate_for_system_masters() {
     let server = server().await;
     let masters = csr("m", "kubernetes.io/kube-apiserver-client", "root", "system:masters");
-    let refused = server.post(REQUESTS, &masters).await;
-    assert!(refused.code == 403 && refused.text.contains("system:masters"), "{}", refused.text);
+    let rejected = server.post(REQUESTS, &masters).await;
+    assert!(rejected.code == 403 && rejected.text.contains("system:masters"), "{}", rejected.text);
     let other = csr("o", "example.com/own", "root", "system:masters");
     server.post(REQUESTS, &other).await.expect(201);
     let mut broken = csr("b", "example.com/own", "root", "x");
@@ -115,38 +116,38 @@ async fn nobody_asks_for_all_power() {
 }
 
 #[tokio::test]
-async fn a_request_has_one_name_and_that_of_a_node_is_its_own() {
+async fn requires_single_common_name_matching_the_node() {
     let server = server().await;
     let node = server.api.in_process(Identity::new("system:node:a", &["system:nodes"]));
     for (name, code) in [("a", 201), ("b", 403)] {
-        let wanted = csr(name, "kubernetes.io/kube-apiserver-client-kubelet", &format!("system:node:{name}"), "system:nodes");
-        assert_eq!(call(&node, request("POST", REQUESTS, &[], wanted.to_string())).await.code, code, "{name}");
+        let signing_request = csr(name, "kubernetes.io/kube-apiserver-client-kubelet", &format!("system:node:{name}"), "system:nodes");
+        assert_eq!(call(&node, request("POST", REQUESTS, &[], signing_request.to_string())).await.code, code, "{name}");
     }
     let mut params = CertificateParams::default();
-    // The identifier of the common name, which it has already.
+    // Add a second common name by its OID.
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 3]), "another");
-    let mut twice = csr("twice", "example.com/own", "", "");
-    twice["spec"]["request"] = json!(STANDARD.encode(params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()));
-    let refused = server.post(REQUESTS, &twice).await;
-    assert!(refused.code == 422 && refused.text.contains("more than one common name"), "{}", refused.text);
+    let mut duplicate_name = csr("twice", "example.com/own", "", "");
+    duplicate_name["spec"]["request"] = json!(STANDARD.encode(params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()));
+    let rejected = server.post(REQUESTS, &duplicate_name).await;
+    assert!(rejected.code == 422 && rejected.text.contains("more than one common name"), "{}", rejected.text);
 }
 
 #[tokio::test]
-async fn tokens_that_let_nobody_in() {
+async fn rejects_invalid_bootstrap_tokens() {
     let server = server().await;
     for token in ["abcdef.0123456789abcdee", "zzzzzz.0123456789abcdef"] {
-        assert_eq!(bearing(&server, "GET", REQUESTS, token, String::new()).await.code, 401, "{token}");
+        assert_eq!(send_with_token(&server, "GET", REQUESTS, token, String::new()).await.code, 401, "{token}");
     }
-    make_token(&server, None).await;
-    bearing(&server, "GET", REQUESTS, TOKEN, String::new()).await.expect(200);
-    assert_eq!(bearing(&server, "GET", REQUESTS, "abcdef.0123456789abcdee", String::new()).await.code, 401);
+    create_token(&server, None).await;
+    send_with_token(&server, "GET", REQUESTS, TOKEN, String::new()).await.expect(200);
+    assert_eq!(send_with_token(&server, "GET", REQUESTS, "abcdef.0123456789abcdee", String::new()).await.code, 401);
     let path = "/api/v1/namespaces/kube-system/secrets/bootstrap-token-abcdef";
     server.merge(path, &json!({"data": {"usage-bootstrap-authentication": STANDARD.encode("false")}})).await.expect(200);
-    assert_eq!(bearing(&server, "GET", REQUESTS, TOKEN, String::new()).await.code, 401, "not for authentication");
+    assert_eq!(send_with_token(&server, "GET", REQUESTS, TOKEN, String::new()).await.code, 401, "not for authentication");
 }
 
 #[tokio::test]
-async fn everybody_may_know_the_authority() {
+async fn cluster_info_is_public() {
     let server = server().await;
     server.api.publish_root_ca(&server.pki.ca_pem).await.unwrap();
     let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
@@ -158,7 +159,7 @@ async fn everybody_may_know_the_authority() {
 }
 
 #[tokio::test]
-async fn of_nodes_that_take_one_network_at_once_one_gets_it() {
+async fn only_one_concurrent_claim_of_a_pod_cidr_succeeds() {
     let server = &server().await;
     let spec = &json!({"podCIDR": "10.4.0.0/22", "podCIDRs": ["10.4.0.0/22"]});
     for name in ["b", "d"] {
@@ -175,23 +176,23 @@ async fn of_nodes_that_take_one_network_at_once_one_gets_it() {
 }
 
 #[tokio::test]
-async fn no_two_nodes_have_one_network() {
+async fn rejects_overlapping_pod_cidrs() {
     let server = server().await;
     let node = |name: &str, range: &str| json!({"metadata": {"name": name}, "spec": {"podCIDR": range}});
-    let made = server.post("/api/v1/nodes", &node("a", "10.4.0.0/22")).await.expect(201);
-    assert_eq!(made["spec"]["podCIDRs"], json!(["10.4.0.0/22"]));
-    let refused = server.post("/api/v1/nodes", &node("b", "10.4.2.0/24")).await;
-    assert!(refused.code == 422 && refused.text.contains("node \\\"a\\\""), "{}", refused.text);
+    let created = server.post("/api/v1/nodes", &node("a", "10.4.0.0/22")).await.expect(201);
+    assert_eq!(created["spec"]["podCIDRs"], json!(["10.4.0.0/22"]));
+    let rejected = server.post("/api/v1/nodes", &node("b", "10.4.2.0/24")).await;
+    assert!(rejected.code == 422 && rejected.text.contains("node \\\"a\\\""), "{}", rejected.text);
     server.post("/api/v1/nodes", &json!({"metadata": {"name": "b"}})).await.expect(201);
     let set = |range: &str| json!({"spec": {"podCIDR": range, "podCIDRs": [range]}});
     server.merge("/api/v1/nodes/b", &set("10.4.0.0/22")).await.expect(422);
     server.merge("/api/v1/nodes/b", &set("10.4.4.0/22")).await.expect(200);
     server.merge("/api/v1/nodes/b", &set("10.4.8.0/22")).await.expect(422);
     server.merge("/api/v1/nodes/b", &set("10.4.8.0/99")).await.expect(422);
-    // Nor a machine's address, whichever was there first.
-    let at = |address: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
-    server.merge("/api/v1/nodes/a/status", &at("10.8.0.7")).await.expect(200);
-    server.merge("/api/v1/nodes/a/status", &at("10.4.4.7")).await.expect(422);
+    // A Pod CIDR and a node address must not overlap, whichever is set first.
+    let with_address = |address: &str| json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+    server.merge("/api/v1/nodes/a/status", &with_address("10.8.0.7")).await.expect(200);
+    server.merge("/api/v1/nodes/a/status", &with_address("10.4.4.7")).await.expect(422);
     server.post("/api/v1/nodes", &node("c", "10.8.0.0/22")).await.expect(422);
     let agent = server.api.in_process(Identity::new("system:node:c", &["system:nodes"]));
     for (range, code) in [("192.0.2.10/32", 422), ("10.12.0.0/22", 201)] {

@@ -1,4 +1,4 @@
-//! What clients have come to rely on beside the rules that are written down.
+//! Tests of undocumented upstream behavior that clients rely on.
 
 use futures::future::join_all;
 use piecework_json::{Value, json};
@@ -23,37 +23,37 @@ async fn writers_without_a_version_all_succeed() {
 }
 
 #[tokio::test]
-async fn kinds_of_which_there_are_none() {
+async fn empty_kinds_are_read_only() {
     let server = server().await;
     let list = server.get("/apis/apps/v1/namespaces/default/deployments?labelSelector=a%3Db").await.expect(200);
     assert_eq!((list["kind"].clone(), list["items"].clone()), (json!("DeploymentList"), json!([])));
     server.get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions").await.expect(200);
     server.get("/api/v1/namespaces/default/replicationcontrollers/x").await.expect(404);
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});
-    let refused = server.post("/apis/apps/v1/namespaces/default/deployments", &deployment).await.expect(405);
-    assert_eq!(refused["message"], "create is not supported on resources of kind \"deployments.apps\"");
+    let rejected = server.post("/apis/apps/v1/namespaces/default/deployments", &deployment).await.expect(405);
+    assert_eq!(rejected["message"], "create is not supported on resources of kind \"deployments.apps\"");
     let resources = server.get("/apis/apps/v1").await.expect(200);
     assert!(resources["resources"].as_array().unwrap().iter().all(|resource| resource["verbs"] == json!(["get", "list", "watch"])));
 }
 
 #[tokio::test]
-async fn what_must_stay_stays() {
+async fn protects_system_objects() {
     let server = server().await;
     server.delete("/api/v1/namespaces", None).await.expect(405);
-    let refused = server.delete("/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical", None).await.expect(403);
-    assert!(refused["message"].as_str().unwrap().ends_with("this is a system priority class and cannot be deleted"));
+    let rejected = server.delete("/apis/scheduling.k8s.io/v1/priorityclasses/system-node-critical", None).await.expect(403);
+    assert!(rejected["message"].as_str().unwrap().ends_with("this is a system priority class and cannot be deleted"));
     let path = "/api/v1/namespaces/default/services";
     let mut events = server.watch(&format!("{path}?watch=true")).await;
     server.delete(&format!("{path}/kubernetes"), None).await.expect(200);
     while events.next().await.unwrap()["type"] != "DELETED" {}
-    assert_eq!(events.next().await.unwrap()["type"], "ADDED", "it comes back");
+    assert_eq!(events.next().await.unwrap()["type"], "ADDED", "the Service is restored");
     let label = json!({"metadata": {"labels": {"kubernetes.io/metadata.name": "other"}}});
     let namespace = server.merge("/api/v1/namespaces/default", &label).await.expect(200);
     assert_eq!(namespace["metadata"]["labels"]["kubernetes.io/metadata.name"], "default");
 }
 
 #[tokio::test]
-async fn a_put_creates_what_upstream_lets_it_create() {
+async fn put_creates_only_kinds_that_upstream_allows() {
     let server = server().await;
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "l", "resourceVersion": "5"}});
     let mut deleted = lease.clone();
@@ -64,28 +64,28 @@ async fn a_put_creates_what_upstream_lets_it_create() {
 }
 
 #[tokio::test]
-async fn a_name_that_is_on_its_way_out() {
+async fn conflict_reports_terminating_object() {
     let server = server().await;
-    let mut held = config_map("c");
-    held["metadata"]["finalizers"] = json!(["example.com/x"]);
-    server.post(CONFIGMAPS, &held).await.expect(201);
-    let taken = server.post(CONFIGMAPS, &held).await.expect(409);
-    assert_eq!(taken["message"], "configmaps \"c\" already exists");
+    let mut with_finalizer = config_map("c");
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/x"]);
+    server.post(CONFIGMAPS, &with_finalizer).await.expect(201);
+    let conflict = server.post(CONFIGMAPS, &with_finalizer).await.expect(409);
+    assert_eq!(conflict["message"], "configmaps \"c\" already exists");
     server.delete(&format!("{CONFIGMAPS}/c"), None).await.expect(200);
-    let taken = server.post(CONFIGMAPS, &held).await.expect(409);
+    let conflict = server.post(CONFIGMAPS, &with_finalizer).await.expect(409);
     assert_eq!(
-        (taken["message"].clone(), taken["reason"].clone()),
+        (conflict["message"].clone(), conflict["reason"].clone()),
         (json!("object is being deleted: configmaps \"c\" already exists"), json!("AlreadyExists"))
     );
 }
 
 #[tokio::test]
-async fn what_admission_fills_in_is_nobodys() {
+async fn fields_added_by_admission_have_no_manager() {
     let server = server().await;
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
-    let made = server.post(PODS, &pod).await.expect(201);
-    assert!(made["spec"]["tolerations"].is_array() && made["spec"]["priority"] == 0);
-    let owned = made["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"].as_object().unwrap();
+    let created = server.post(PODS, &pod).await.expect(201);
+    assert!(created["spec"]["tolerations"].is_array() && created["spec"]["priority"] == 0);
+    let owned = created["metadata"]["managedFields"][0]["fieldsV1"]["f:spec"].as_object().unwrap();
     assert!(owned.contains_key("f:containers") && !owned.contains_key("f:tolerations") && !owned.contains_key("f:priority"), "{owned:?}");
 }
 
@@ -99,18 +99,18 @@ async fn a_limit_in_a_template_can_be_lowered() {
     let cron_job = |limit: &str| json!({"schedule": "@daily", "jobTemplate": {"spec": {"template": template(limit)}}});
     let path = "/apis/batch/v1/namespaces/default/cronjobs";
     let object = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "c"}, "spec": cron_job("64Mi")});
-    let made = server.post(path, &object).await.expect(201);
-    let resources = &made["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["resources"];
+    let created = server.post(path, &object).await.expect(201);
+    let resources = &created["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0]["resources"];
     assert_eq!(*resources, json!({"limits": {"memory": "64Mi"}}));
     server.merge(&format!("{path}/c"), &json!({"spec": cron_job("32Mi")})).await.expect(200);
-    // The Pod asks for what it is limited to.
+    // In a Pod, requests default to the limits.
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": template("32Mi")["spec"]});
-    let made = server.post(PODS, &pod).await.expect(201);
-    assert_eq!(made["spec"]["containers"][0]["resources"]["requests"], json!({"memory": "32Mi"}));
+    let created = server.post(PODS, &pod).await.expect(201);
+    assert_eq!(created["spec"]["containers"][0]["resources"]["requests"], json!({"memory": "32Mi"}));
 }
 
 #[tokio::test]
-async fn upstreams_words_about_endpoints_claims_and_questions() {
+async fn matches_upstream_messages_for_endpoints_claims_and_reviews() {
     let server = server().await;
     let endpoints = server.get("/api/v1/namespaces/default/endpoints").await;
     assert_eq!(endpoints.warnings(), ["299 - \"v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice\""]);
@@ -120,14 +120,14 @@ async fn upstreams_words_about_endpoints_claims_and_questions() {
         json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     server.post(claims, &claim).await.expect(201);
     server.merge(&format!("{claims}/c/status"), &json!({"status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}})).await.expect(200);
-    let more = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+    let resize = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
     assert_eq!(
-        server.merge(&format!("{claims}/c"), &more).await.expect(403)["message"],
+        server.merge(&format!("{claims}/c"), &resize).await.expect(403)["message"],
         "persistentvolumeclaims \"c\" is forbidden: only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc \
          must support resize"
     );
 
-    let question = json!({"metadata": {"name": "x"}, "spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
-    let refused = server.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &question).await.expect(422);
-    assert_eq!(refused["details"]["causes"][0]["field"], "metadata");
+    let review = json!({"metadata": {"name": "x"}, "spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
+    let rejected = server.post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await.expect(422);
+    assert_eq!(rejected["details"]["causes"][0]["field"], "metadata");
 }

@@ -1,9 +1,9 @@
-//! Deletion, finalizers, namespaces, expiry of events.
+//! Tests of deletion, finalizers, namespace termination and Event expiry.
 
 use super::*;
 
 #[tokio::test]
-async fn a_removed_object_is_a_status_with_its_uid() {
+async fn delete_returns_status_with_uid() {
     let server = server().await;
     let created = server.post(JOBS, &job("pi")).await.expect(201);
     let status = server.delete(&format!("{JOBS}/pi"), Some(json!({"propagationPolicy": "Background"}))).await.expect(200);
@@ -16,7 +16,7 @@ async fn a_removed_object_is_a_status_with_its_uid() {
 }
 
 #[tokio::test]
-async fn a_job_without_policy_is_orphaned_and_goes_with_its_last_finalizer() {
+async fn job_defaults_to_orphan_and_is_removed_with_last_finalizer() {
     let server = server().await;
     server.post(JOBS, &job("pi")).await.expect(201);
     let path = format!("{JOBS}/pi");
@@ -25,14 +25,14 @@ async fn a_job_without_policy_is_orphaned_and_goes_with_its_last_finalizer() {
     assert_eq!(object["metadata"]["finalizers"], json!(["orphan"]));
     assert_eq!(object["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
     assert!(reply.warnings()[0].contains("child pods are preserved by default"), "{:?}", reply.warnings());
-    let refused = server.merge(&path, &json!({"metadata": {"finalizers": ["orphan", "x/y"]}})).await.expect(422);
-    assert!(refused["message"].as_str().unwrap().contains("metadata.finalizers: Forbidden: no new finalizers"), "{refused}");
-    let kept = server.merge(&path, &json!({"metadata": {"deletionTimestamp": null, "labels": {"a": "b"}}})).await.expect(200);
-    assert_eq!(kept["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z", "cannot be cleared");
-    let mut events = server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", version_of(&kept))).await;
+    let rejected = server.merge(&path, &json!({"metadata": {"finalizers": ["orphan", "x/y"]}})).await.expect(422);
+    assert!(rejected["message"].as_str().unwrap().contains("metadata.finalizers: Forbidden: no new finalizers"), "{rejected}");
+    let current = server.merge(&path, &json!({"metadata": {"deletionTimestamp": null, "labels": {"a": "b"}}})).await.expect(200);
+    assert_eq!(current["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z", "cannot be cleared");
+    let mut events = server.watch(&format!("{JOBS}?watch=1&resourceVersion={}", version_of(&current))).await;
     let last = server.merge(&path, &json!({"metadata": {"finalizers": null}})).await.expect(200);
-    assert_eq!(version_of(&last), version_of(&kept), "the last version, not that of the removal");
-    assert_eq!(events.brief().await, "DELETED pi");
+    assert_eq!(version_of(&last), version_of(&current), "the last version, not that of the removal");
+    assert_eq!(events.next_summary().await, "DELETED pi");
     server.get(&path).await.expect(404);
 }
 
@@ -56,11 +56,11 @@ async fn preconditions_name_both_values() {
 }
 
 #[tokio::test]
-async fn a_pod_that_goes_at_once_is_answered_as_deleted() {
+async fn immediately_removed_pod_has_deletion_timestamp() {
     let server = server().await;
     server.post(PODS, &pod("p")).await.expect(201);
-    let gone = server.delete(&format!("{PODS}/p"), None).await.expect(200);
-    assert_eq!(gone["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
+    let removed = server.delete(&format!("{PODS}/p"), None).await.expect(200);
+    assert_eq!(removed["metadata"]["deletionTimestamp"], "2026-01-01T00:00:00Z");
     server.get(&format!("{PODS}/p")).await.expect(404);
 }
 
@@ -79,8 +79,8 @@ async fn pods_are_deleted_in_two_steps() {
     );
     assert_eq!(server.delete(&path, None).await.expect(200), marked);
     assert_eq!(server.get(&path).await.expect(200), marked);
-    let gone = server.delete(&format!("{path}?gracePeriodSeconds=0"), None).await.expect(200);
-    assert_eq!(gone["kind"], "Pod");
+    let removed = server.delete(&format!("{path}?gracePeriodSeconds=0"), None).await.expect(200);
+    assert_eq!(removed["kind"], "Pod");
     server.get(&path).await.expect(404);
     server.post(PODS, &pod("q")).await.expect(201);
     server.delete(&format!("{PODS}/q"), None).await.expect(200);
@@ -88,7 +88,7 @@ async fn pods_are_deleted_in_two_steps() {
 }
 
 #[tokio::test]
-async fn collections() {
+async fn deletes_collections() {
     let server = server().await;
     for (name, x) in [("a", "1"), ("b", "2"), ("c", "1")] {
         server.post(CONFIGMAPS, &configmap(name, json!({"x": x}))).await.expect(201);
@@ -101,14 +101,14 @@ async fn collections() {
 }
 
 #[tokio::test]
-async fn a_namespace_is_emptied_before_it_goes() {
+async fn namespace_terminates_until_finalized() {
     let server = server().await;
     let path = "/api/v1/namespaces/work";
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "work"}})).await.expect(201);
     let terminating = server.delete(path, None).await.expect(200);
     assert_eq!((terminating["kind"].as_str(), terminating["status"]["phase"].as_str()), (Some("Namespace"), Some("Terminating")));
-    let refused = server.post(&format!("{path}/configmaps"), &configmap("a", json!({}))).await.expect(403);
-    assert_eq!(refused["details"]["causes"][0]["reason"], "NamespaceTerminating");
+    let rejected = server.post(&format!("{path}/configmaps"), &configmap("a", json!({}))).await.expect(403);
+    assert_eq!(rejected["details"]["causes"][0]["reason"], "NamespaceTerminating");
     let mut finalized = terminating.clone();
     finalized["spec"]["finalizers"] = json!([]);
     server.put(&format!("{path}/finalize"), &finalized).await.expect(200);
@@ -118,9 +118,9 @@ async fn a_namespace_is_emptied_before_it_goes() {
 #[tokio::test]
 async fn old_events_expire() {
     let server = server().await;
-    let event = |name: &str, at: &str| {
+    let event = |name: &str, timestamp: &str| {
         json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": "default"}, "type": "Normal", "reason": "r", "message": "m",
-            "involvedObject": {"kind": "Job", "namespace": "default", "name": "pi"}, "lastTimestamp": at, "firstTimestamp": at, "count": 1})
+            "involvedObject": {"kind": "Job", "namespace": "default", "name": "pi"}, "lastTimestamp": timestamp, "firstTimestamp": timestamp, "count": 1})
     };
     let events = "/api/v1/namespaces/default/events";
     server.post(events, &event("old", "2026-01-01T00:00:00Z")).await.expect(201);
@@ -133,7 +133,7 @@ async fn old_events_expire() {
 }
 
 #[tokio::test]
-async fn an_option_that_cannot_be_read_stops_the_deletion() {
+async fn malformed_options_abort_deletion() {
     let server = server().await;
     server.post(JOBS, &job("pi")).await.expect(201);
     let path = format!("{JOBS}/pi");
@@ -145,26 +145,26 @@ async fn an_option_that_cannot_be_read_stops_the_deletion() {
         (json!({"preconditions": {"uid": 5}}), "preconditions.uid"),
         (json!({"preconditions": {"resourceVersion": 7}}), "preconditions.resourceVersion"),
     ] {
-        let refused = server.delete(&path, Some(options)).await.expect(400);
-        let message = refused["message"].as_str().unwrap();
+        let rejected = server.delete(&path, Some(options)).await.expect(400);
+        let message = rejected["message"].as_str().unwrap();
         assert!(message.starts_with(&format!("DeleteOptions.{field} must be ")), "{message}");
-        let kept = server.get(&path).await.expect(200);
-        assert_eq!(kept["metadata"]["deletionTimestamp"], json!(null), "{field}");
+        let current = server.get(&path).await.expect(200);
+        assert_eq!(current["metadata"]["deletionTimestamp"], json!(null), "{field}");
     }
 }
 
 #[tokio::test]
-async fn nothing_arrives_in_a_namespace_after_its_deletion() {
+async fn no_create_commits_after_namespace_deletion() {
     let server = server().await;
     for name in (0..10).map(|number| format!("n{number}")) {
         let path = format!("/api/v1/namespaces/{name}");
-        let (inside, object) = (format!("{path}/configmaps"), configmap("a", json!({})));
+        let (collection, object) = (format!("{path}/configmaps"), configmap("a", json!({})));
         server.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await.expect(201);
-        // Any other change of the namespace keeps nobody out.
+        // An unrelated update to the namespace does not block creates.
         let label = json!({"metadata": {"labels": {"a": "b"}}});
-        tokio::join!(biased; server.merge(&path, &label), server.post(&inside, &object)).1.expect(201);
+        tokio::join!(biased; server.merge(&path, &label), server.post(&collection, &object)).1.expect(201);
         let object = configmap("b", json!({}));
-        let (deleted, created) = tokio::join!(biased; server.delete(&path, None), server.post(&inside, &object));
+        let (deleted, created) = tokio::join!(biased; server.delete(&path, None), server.post(&collection, &object));
         assert!(created.code == 403 || version_of(&created.expect(201)) < version_of(&deleted.expect(200)), "{}", created.text);
     }
 }

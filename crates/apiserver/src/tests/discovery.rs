@@ -1,4 +1,4 @@
-//! Discovery, OpenAPI, version, health, metrics, reviews.
+//! Tests of discovery, OpenAPI, version, health, metrics and self reviews.
 
 use super::*;
 
@@ -61,10 +61,10 @@ async fn aggregated_documents() {
             assert_eq!(document["apiVersion"], format!("apidiscovery.k8s.io/{version}"));
             assert_eq!(reply.headers["content-type"], content_type);
             assert_eq!(reply.headers["vary"], "Accept");
-            assert!(reply.text.ends_with("}\n"), "there are clients that read line by line");
+            assert!(reply.text.ends_with("}\n"), "some clients read line by line");
             let etag = reply.headers["etag"].to_str().unwrap();
-            let again = server.send("GET", path, &[("accept", accept), ("if-none-match", etag)], "").await;
-            assert_eq!((again.code, again.text.as_str()), (304, ""));
+            let revalidated = server.send("GET", path, &[("accept", accept), ("if-none-match", etag)], "").await;
+            assert_eq!((revalidated.code, revalidated.text.as_str()), (304, ""));
         }
     }
     let plain = server.get_as("/apis", &format!("{V2};profile=nopeer,application/json")).await;
@@ -94,16 +94,16 @@ async fn openapi_documents() {
         assert_eq!(server.send("GET", "/openapi/v2", &[("accept", accept), ("if-none-match", etag)], "").await.code, 304);
     }
     server.get_as("/openapi/v2", "text/html").await.expect(406);
-    let packed = server.send("GET", "/openapi/v2", &[("accept-encoding", "gzip")], "").await;
-    assert_eq!((packed.code, packed.headers["content-encoding"].to_str().unwrap()), (200, "gzip"));
+    let compressed = server.send("GET", "/openapi/v2", &[("accept-encoding", "gzip")], "").await;
+    assert_eq!((compressed.code, compressed.headers["content-encoding"].to_str().unwrap()), (200, "gzip"));
     let index = server.get("/openapi/v3").await.expect(200);
     let link = index["paths"]["apis/batch/v1"]["serverRelativeURL"].as_str().unwrap();
     let reply = server.get(link).await;
     assert!(reply.expect(200)["components"]["schemas"].is_object());
     assert!(reply.headers["cache-control"].to_str().unwrap().contains("immutable"));
     let etag = reply.headers["etag"].to_str().unwrap();
-    let again = server.send("GET", link, &[("if-none-match", etag)], "").await;
-    assert_eq!(again.code, 304);
+    let revalidated = server.send("GET", link, &[("if-none-match", etag)], "").await;
+    assert_eq!(revalidated.code, 304);
     assert_eq!(server.get("/openapi/v3/apis/none/v1").await.code, 404);
 }
 
@@ -127,7 +127,7 @@ async fn version_health_and_metrics() {
     );
     assert!(metrics.text.contains("piecework_store_revision ") && metrics.text.contains("piecework_store_group_transactions_count "));
     assert!(!metrics.text.contains("other_total"));
-    server.api.show_metrics(|| "other_total 1\n".to_owned());
+    server.api.set_extra_metrics(|| "other_total 1\n".to_owned());
     let metrics = server.get("/metrics").await.text;
     assert!(metrics.contains("piecework_store_revision ") && metrics.ends_with("\nother_total 1\n"), "{metrics}");
     server.store.close().await.unwrap();
@@ -137,25 +137,25 @@ async fn version_health_and_metrics() {
 }
 
 #[tokio::test]
-async fn questions_about_oneself() {
+async fn serves_self_reviews() {
     let server = server().await;
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let question =
+    let access_review =
         json!({"spec": {"resourceAttributes": {"verb": "create", "resource": "jobs", "group": "batch", "namespace": "default"}}});
-    assert_eq!(server.post(path, &question).await.expect(201)["status"]["allowed"], true);
-    let nobody = server.api.in_process(Identity::new("eve", &[]));
-    assert_eq!(call(&nobody, request("POST", path, &[], question.to_string())).await.expect(201)["status"]["allowed"], false);
+    assert_eq!(server.post(path, &access_review).await.expect(201)["status"]["allowed"], true);
+    let eve = server.api.in_process(Identity::new("eve", &[]));
+    assert_eq!(call(&eve, request("POST", path, &[], access_review.to_string())).await.expect(201)["status"]["allowed"], false);
     server.post(path, &json!({"spec": {}})).await.expect(422);
-    // A review has no rows: who wants only a Table is told so.
+    // A review has no Table form, so a client that accepts only Tables gets 406.
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     for (accept, code) in [(table, 406), (&format!("{table},application/json"), 201)] {
-        server.send("POST", path, &[("accept", accept)], question.to_string()).await.expect(code);
+        server.send("POST", path, &[("accept", accept)], access_review.to_string()).await.expect(code);
     }
     let rules = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
-    let all = server.post(rules, &json!({"spec": {"namespace": "default"}})).await.expect(201);
-    assert_eq!(all["status"]["resourceRules"][0]["verbs"], json!(["*"]));
-    let few = call(&nobody, request("POST", rules, &[], r#"{"spec": {"namespace": "default"}}"#)).await.expect(201);
-    assert_eq!(few["status"]["resourceRules"].as_array().unwrap().len(), 2, "{few}");
+    let admin_rules = server.post(rules, &json!({"spec": {"namespace": "default"}})).await.expect(201);
+    assert_eq!(admin_rules["status"]["resourceRules"][0]["verbs"], json!(["*"]));
+    let basic_rules = call(&eve, request("POST", rules, &[], r#"{"spec": {"namespace": "default"}}"#)).await.expect(201);
+    assert_eq!(basic_rules["status"]["resourceRules"].as_array().unwrap().len(), 2, "{basic_rules}");
     server.post(rules, &json!({"spec": {}})).await.expect(400);
     server.get(path).await.expect(405);
     for version in ["v1", "v1beta1"] {

@@ -1,12 +1,12 @@
-//! What bad input gets: the right Status, never a hang, a 500 or a panic.
+//! Tests that invalid input yields the expected Status rather than a hang or a panic.
 
 use super::*;
 
 /// Method, path, headers, body, expected code and reason.
-type Refusal<'a> = (&'a str, String, &'a [(&'a str, &'a str)], &'a str, u16, &'a str);
+type ErrorCase<'a> = (&'a str, String, &'a [(&'a str, &'a str)], &'a str, u16, &'a str);
 
 #[tokio::test]
-async fn table_of_refusals() {
+async fn rejects_invalid_requests() {
     let server = server().await;
     let json_type = [("content-type", "application/json")];
     let big = format!("{{\"data\": \"{}\"}}", "x".repeat(3 * 1024 * 1024));
@@ -17,7 +17,7 @@ async fn table_of_refusals() {
     let other_namespace = json!({"metadata": {"name": "x", "namespace": "kube-system"}}).to_string();
     let typed = json!({"metadata": {"name": "x"}, "spec": {"parallelism": "two"}}).to_string();
     let ok = configmap("x", json!({})).to_string();
-    let cases: Vec<Refusal<'_>> = vec![
+    let cases: Vec<ErrorCase<'_>> = vec![
         ("POST", CONFIGMAPS.into(), &json_type, "{", 400, "BadRequest"),
         ("POST", CONFIGMAPS.into(), &json_type, "", 400, "BadRequest"),
         ("POST", CONFIGMAPS.into(), &json_type, "[]", 400, "BadRequest"),
@@ -138,7 +138,7 @@ async fn invalid_objects_list_every_cause() {
 }
 
 #[tokio::test]
-async fn callers_without_rights_are_refused() {
+async fn denies_callers_without_permissions() {
     let server = server().await;
     let anonymous = server.api.anonymous();
     for path in ["/healthz", "/livez", "/readyz"] {
@@ -152,21 +152,21 @@ async fn callers_without_rights_are_refused() {
     assert_eq!(call(&anonymous, request("GET", JOBS, &forged, "")).await.code, 403);
     let status = call(&anonymous, request("GET", JOBS, &[("authorization", "Bearer x")], "")).await.expect(401);
     assert_eq!((status["reason"].as_str(), status["message"].as_str()), (Some("Unauthorized"), Some("Unauthorized")));
-    let nobody = server.api.in_process(Identity::new("eve", &["x"]));
-    let status = call(&nobody, request("GET", &format!("{JOBS}/pi"), &[], "")).await.expect(403);
+    let eve = server.api.in_process(Identity::new("eve", &["x"]));
+    let status = call(&eve, request("GET", &format!("{JOBS}/pi"), &[], "")).await.expect(403);
     assert_eq!(
         status["message"],
         "jobs.batch \"pi\" is forbidden: User \"eve\" cannot get resource \"jobs\" in API group \"batch\" in the namespace \"default\""
     );
-    assert_eq!(call(&nobody, request("GET", "/metrics", &[], "")).await.code, 403);
-    assert_eq!(server.send("GET", JOBS, &[("impersonate-user", "eve")], "").await.code, 403, "an administrator as somebody else");
+    assert_eq!(call(&eve, request("GET", "/metrics", &[], "")).await.code, 403);
+    assert_eq!(server.send("GET", JOBS, &[("impersonate-user", "eve")], "").await.code, 403, "impersonation drops admin permissions");
     assert_eq!(
-        call(&nobody, request("GET", JOBS, &[("impersonate-user", "admin"), ("impersonate-group", "system:masters")], "")).await.code,
+        call(&eve, request("GET", JOBS, &[("impersonate-user", "admin"), ("impersonate-group", "system:masters")], "")).await.code,
         403
     );
-    let review = call(&nobody, request("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &[], "{}")).await.expect(201);
+    let review = call(&eve, request("POST", "/apis/authentication.k8s.io/v1/selfsubjectreviews", &[], "{}")).await.expect(201);
     assert_eq!(review["status"]["userInfo"]["username"], "eve");
-    assert_eq!(call(&nobody, request("POST", "/api/v1/namespaces/default/bindings", &[], "{}")).await.code, 403);
+    assert_eq!(call(&eve, request("POST", "/api/v1/namespaces/default/bindings", &[], "{}")).await.code, 403);
 }
 
 #[tokio::test]
@@ -196,7 +196,7 @@ async fn unknown_query_parameters_are_ignored() {
 }
 
 #[tokio::test]
-async fn a_panic_is_an_answer() {
+async fn panic_becomes_internal_error() {
     let server = server().await;
     let now = server.now.clone();
     let poisoned = std::thread::spawn(move || {
@@ -210,12 +210,12 @@ async fn a_panic_is_an_answer() {
 }
 
 #[tokio::test]
-async fn hostile_bodies_are_refused_quickly() {
+async fn rejects_hostile_bodies_quickly() {
     let server = server().await;
     let mut bomb = String::from("a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
     for level in 1..12 {
-        let above = level - 1;
-        bomb.push_str(&format!("a{level}: &a{level} [{}]\n", vec![format!("*a{above}"); 10].join(", ")));
+        let previous = level - 1;
+        bomb.push_str(&format!("a{level}: &a{level} [{}]\n", vec![format!("*a{previous}"); 10].join(", ")));
     }
     let half_a_megabyte = 500_000;
     let json = "application/json";

@@ -1,10 +1,10 @@
-//! Lists, selectors, pages, tables.
+//! Tests of lists, selectors, pagination and Tables.
 
 use super::*;
 
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
 
-async fn filled() -> Server {
+async fn populated_server() -> TestServer {
     let server = server().await;
     for (name, labels) in
         [("a", json!({"x": "1"})), ("b", json!({"x": "2"})), ("c", json!({"x": "1"})), ("d", json!({})), ("e", json!({"x": "1"}))]
@@ -19,8 +19,8 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn selectors() {
-    let server = filled().await;
+async fn filters_by_selectors() {
+    let server = populated_server().await;
     let cases = [
         ("", "a b c d e"),
         ("?labelSelector=x%3D1", "a c e"),
@@ -47,7 +47,7 @@ async fn selectors() {
 
 #[tokio::test]
 async fn pages_show_one_revision() {
-    let server = filled().await;
+    let server = populated_server().await;
     let mut seen = Vec::new();
     let mut query = "?limit=2".to_owned();
     let mut revisions = Vec::new();
@@ -73,8 +73,8 @@ async fn pages_show_one_revision() {
 }
 
 #[tokio::test]
-async fn pages_with_selectors_skip_what_does_not_match() {
-    let server = filled().await;
+async fn paginates_with_selectors() {
+    let server = populated_server().await;
     let first = server.get(&format!("{CONFIGMAPS}?limit=2&labelSelector=x%3D1")).await.expect(200);
     assert_eq!(names(&first), ["a", "c"]);
     assert!(first["metadata"].get("remainingItemCount").is_none());
@@ -85,8 +85,8 @@ async fn pages_with_selectors_skip_what_does_not_match() {
 }
 
 #[tokio::test]
-async fn versions_of_lists() {
-    let server = filled().await;
+async fn honors_resource_version() {
+    let server = populated_server().await;
     let now = server.store.revision().await.unwrap();
     let exact = server.get(&format!("{CONFIGMAPS}?resourceVersion={}&resourceVersionMatch=Exact", now - 1)).await.expect(200);
     assert_eq!((names(&exact).join(" ").as_str(), version_of(&exact)), ("a b c d", now - 1));
@@ -105,26 +105,26 @@ async fn versions_of_lists() {
     server.store.compact(server.store.revision().await.unwrap()).await.unwrap();
     let expired = server.get(&format!("{CONFIGMAPS}?limit=2&continue={token}")).await.expect(410);
     assert_eq!(expired["reason"], "Expired");
-    let onward = expired["metadata"]["continue"].as_str().unwrap();
-    assert_eq!(names(&server.get(&format!("{CONFIGMAPS}?continue={onward}")).await.expect(200)), ["c", "d", "e", "f"]);
+    let resume_token = expired["metadata"]["continue"].as_str().unwrap();
+    assert_eq!(names(&server.get(&format!("{CONFIGMAPS}?continue={resume_token}")).await.expect(200)), ["c", "d", "e", "f"]);
     server.get(&format!("{CONFIGMAPS}?resourceVersion=1&resourceVersionMatch=Exact")).await.expect(410);
 }
 
 #[tokio::test]
-async fn a_version_of_the_future_is_waited_for() {
-    let server = filled().await;
+async fn waits_for_future_resource_version() {
+    let server = populated_server().await;
     let future = server.store.revision().await.unwrap() + 1;
     let path = format!("{CONFIGMAPS}?resourceVersion={future}");
-    let late = server.get(&path).await;
-    assert_eq!(late.expect(504)["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
-    assert_eq!(late.headers["retry-after"], "1");
+    let timed_out = server.get(&path).await;
+    assert_eq!(timed_out.expect(504)["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
+    assert_eq!(timed_out.headers["retry-after"], "1");
     let (list, _) = futures::join!(server.get(&path), async { server.post(CONFIGMAPS, &configmap("f", json!({}))).await.expect(201) });
     assert_eq!(names(&list.expect(200)).len(), 6);
 }
 
 #[tokio::test]
 async fn tables_and_metadata() {
-    let server = filled().await;
+    let server = populated_server().await;
     let table = server.get_as(&format!("{CONFIGMAPS}?limit=2"), TABLE).await.expect(200);
     assert_eq!((table["kind"].as_str(), table["apiVersion"].as_str()), (Some("Table"), Some("meta.k8s.io/v1")));
     assert_eq!(table["columnDefinitions"][0]["format"], "name");

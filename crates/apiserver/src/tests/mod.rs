@@ -1,4 +1,4 @@
-//! The server driven through its router, with a real embedded store and no sockets.
+//! Tests that drive the server through its router, with a real embedded store.
 
 #![allow(clippy::unwrap_used)]
 
@@ -45,7 +45,7 @@ pub(super) const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
 pub(super) const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-pub(super) struct Server {
+pub(super) struct TestServer {
     pub(super) api: ApiServer,
     pub(super) admin: Router,
     pub(super) store: Arc<EmbeddedStore>,
@@ -62,7 +62,7 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    /// The object in it, as clients read it: by the Content-Type.
+    /// Decodes the body according to its Content-Type.
     pub(super) fn json(&self) -> Value {
         if self.headers["content-type"] == protobuf::PROTOBUF {
             return piecework_api::protobuf::decode(&self.bytes).unwrap();
@@ -70,7 +70,7 @@ impl Reply {
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {}", self.text))
     }
 
-    /// The object, if the code is the expected one.
+    /// Asserts the status code and returns the decoded body.
     #[track_caller]
     pub(super) fn expect(&self, code: u16) -> Value {
         assert_eq!(self.code, code, "{}", self.text);
@@ -82,11 +82,11 @@ impl Reply {
     }
 }
 
-pub(super) async fn server() -> Server {
+pub(super) async fn server() -> TestServer {
     server_with(EmbeddedOptions::default()).await
 }
 
-async fn server_with(store: EmbeddedOptions) -> Server {
+async fn server_with(store: EmbeddedOptions) -> TestServer {
     let dir = tempfile::tempdir().unwrap();
     let store = EmbeddedStore::open(&dir.path().join("store"), store).unwrap();
     let pki = Pki::open(dir.path()).unwrap();
@@ -100,7 +100,7 @@ async fn server_with(store: EmbeddedOptions) -> Server {
     };
     let api = ApiServer::with_clock(options, Arc::new(move || *reader.lock().unwrap())).await.unwrap();
     let admin = api.in_process(Identity::new("admin", &["system:masters"]));
-    Server { api, admin, store, pki, now, _dir: dir }
+    TestServer { api, admin, store, pki, now, _dir: dir }
 }
 
 pub(super) async fn call(router: &Router, request: Request<Body>) -> Reply {
@@ -118,7 +118,7 @@ pub(super) fn request(method: &str, path: &str, headers: &[(&str, &str)], body: 
     builder.body(body.into()).unwrap()
 }
 
-impl Server {
+impl TestServer {
     pub(super) async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Reply {
         call(&self.admin, request(method, path, headers, body)).await
     }
@@ -161,14 +161,14 @@ impl Server {
 }
 
 pub(super) struct Events {
-    /// Protobuf in frames, not JSON in lines.
+    /// True for framed protobuf, false for JSON lines.
     pub(super) framed: bool,
     body: axum::body::BodyDataStream,
     buffer: Vec<u8>,
 }
 
 impl Events {
-    /// The next event; None at the end of the stream.
+    /// Returns the next event, or `None` at the end of the stream.
     pub(super) async fn next(&mut self) -> Option<Value> {
         loop {
             if self.framed {
@@ -183,8 +183,8 @@ impl Events {
         }
     }
 
-    /// `TYPE NAME`, or `TYPE` for events without a name.
-    pub(super) async fn brief(&mut self) -> String {
+    /// Summarizes the next event as `TYPE NAME`, with `-` for a missing name.
+    pub(super) async fn next_summary(&mut self) -> String {
         let Some(event) = self.next().await else { return "end".into() };
         format!("{} {}", event["type"].as_str().unwrap(), event["object"]["metadata"]["name"].as_str().unwrap_or("-"))
     }

@@ -1,9 +1,9 @@
-//! Create, read, update, patch.
+//! Tests of create, get, update and patch.
 
 use super::*;
 
 #[tokio::test]
-async fn created_read_and_read_back() {
+async fn creates_and_reads_back() {
     let server = server().await;
     let mut sent = job("pi");
     sent["metadata"]["uid"] = json!("mine");
@@ -17,8 +17,8 @@ async fn created_read_and_read_back() {
     assert_eq!(created["spec"]["template"]["metadata"]["labels"]["job-name"], "pi");
     assert_eq!(server.get(&format!("{JOBS}/pi")).await.expect(200), created);
     assert_eq!(version_of(&created), server.store.revision().await.unwrap());
-    let again = server.post(JOBS, &job("pi")).await.expect(409);
-    assert_eq!((again["reason"].as_str(), again["details"]["kind"].as_str()), (Some("AlreadyExists"), Some("jobs")));
+    let duplicate = server.post(JOBS, &job("pi")).await.expect(409);
+    assert_eq!((duplicate["reason"].as_str(), duplicate["details"]["kind"].as_str()), (Some("AlreadyExists"), Some("jobs")));
 }
 
 #[tokio::test]
@@ -34,27 +34,27 @@ async fn names_are_generated() {
 }
 
 #[tokio::test]
-async fn bodies_in_yaml_and_without_a_type() {
+async fn accepts_yaml_and_missing_content_type() {
     let server = server().await;
     let yaml = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: yam\ndata:\n  a: '1'\n";
     server.send("POST", CONFIGMAPS, &[("content-type", "application/yaml")], yaml).await.expect(201);
-    let answer = server.get_as(&format!("{CONFIGMAPS}/yam"), "application/yaml").await;
-    assert_eq!((answer.code, answer.headers["content-type"].to_str().unwrap()), (200, "application/yaml"));
-    let read: Value = serde_saphyr::from_str(&answer.text).unwrap();
-    assert_eq!(read, server.get(&format!("{CONFIGMAPS}/yam")).await.json());
+    let response = server.get_as(&format!("{CONFIGMAPS}/yam"), "application/yaml").await;
+    assert_eq!((response.code, response.headers["content-type"].to_str().unwrap()), (200, "application/yaml"));
+    let parsed: Value = serde_saphyr::from_str(&response.text).unwrap();
+    assert_eq!(parsed, server.get(&format!("{CONFIGMAPS}/yam")).await.json());
     server.send("POST", CONFIGMAPS, &[], configmap("none", json!({})).to_string()).await.expect(201);
     let charset = [("content-type", "application/json; charset=utf-8")];
     server.send("POST", CONFIGMAPS, &charset, configmap("charset", json!({})).to_string()).await.expect(201);
 }
 
 #[tokio::test]
-async fn numbers_and_texts_as_older_parsers_read_them() {
+async fn parses_numbers_and_strings_like_upstream() {
     let server = server().await;
     let yaml = "metadata: {name: modes}\nspec:\n  activeDeadlineSeconds: 1e3\n  containers: [{name: c, image: i}]\n  volumes:\n  - name: v\n    \
         configMap: {name: c, defaultMode: 0400}\n";
-    let made = server.send("POST", PODS, &[("content-type", "application/yaml")], yaml).await.expect(201);
+    let created = server.send("POST", PODS, &[("content-type", "application/yaml")], yaml).await.expect(201);
     assert_eq!(
-        (&made["spec"]["activeDeadlineSeconds"], &made["spec"]["volumes"][0]["configMap"]["defaultMode"]),
+        (&created["spec"]["activeDeadlineSeconds"], &created["spec"]["volumes"][0]["configMap"]["defaultMode"]),
         (&json!(1000), &json!(256))
     );
     for end in ["---\n", "--- # nothing\n\n# more\n"] {
@@ -66,12 +66,12 @@ async fn numbers_and_texts_as_older_parsers_read_them() {
 }
 
 #[tokio::test]
-async fn keys_that_occur_twice_in_yaml() {
+async fn handles_duplicate_yaml_keys() {
     let server = server().await;
     let yaml = "metadata:\n  name: twice\ndata:\n  a: '1'\n  a: '2'\n";
     let headers = [("content-type", "application/yaml")];
-    let refused = server.send("POST", &format!("{CONFIGMAPS}?fieldValidation=Strict"), &headers, yaml).await.expect(400);
-    assert!(refused["message"].as_str().unwrap().ends_with("strict decoding error: duplicate field \"data.a\""), "{refused}");
+    let rejected = server.send("POST", &format!("{CONFIGMAPS}?fieldValidation=Strict"), &headers, yaml).await.expect(400);
+    assert!(rejected["message"].as_str().unwrap().ends_with("strict decoding error: duplicate field \"data.a\""), "{rejected}");
     let warned = server.send("POST", &format!("{CONFIGMAPS}?dryRun=All"), &headers, yaml).await;
     assert_eq!(warned.expect(201)["data"]["a"], "2");
     assert_eq!(warned.warnings(), ["299 - \"duplicate field \\\"data.a\\\"\""]);
@@ -114,21 +114,22 @@ async fn updates_respect_versions_and_identity() {
     unconditional["metadata"]["resourceVersion"] = json!("0");
     assert_eq!(server.put(&path, &unconditional).await.expect(200)["metadata"]["uid"], first["metadata"]["uid"]);
     unconditional["metadata"]["uid"] = json!("other");
-    let wrong = server.put(&path, &unconditional).await.expect(409);
-    assert!(wrong["message"].as_str().unwrap().contains("Precondition failed: UID in precondition: other"), "{wrong}");
-    // The first is the server's, whatever a client says; the second would be a deletion that nobody asked for.
+    let conflict = server.put(&path, &unconditional).await.expect(409);
+    assert!(conflict["message"].as_str().unwrap().contains("Precondition failed: UID in precondition: other"), "{conflict}");
+    // A client's `creationTimestamp` is ignored. A `deletionTimestamp` is rejected, since it would
+    // start a deletion.
     let mut times = configmap("a", json!({"x": "z"}));
     times["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
     assert_eq!(server.put(&path, &times).await.expect(200)["metadata"]["creationTimestamp"], first["metadata"]["creationTimestamp"]);
     times["metadata"]["deletionTimestamp"] = json!("2020-01-01T00:00:00Z");
-    let refused = server.put(&path, &times).await.expect(422);
-    assert!(refused["message"].as_str().unwrap().contains("metadata.deletionTimestamp: Invalid value"), "{refused}");
+    let rejected = server.put(&path, &times).await.expect(422);
+    assert!(rejected["message"].as_str().unwrap().contains("metadata.deletionTimestamp: Invalid value"), "{rejected}");
     server.put(&path, &configmap("b", json!({}))).await.expect(400);
     server.put(&format!("{CONFIGMAPS}/missing"), &configmap("missing", json!({}))).await.expect(404);
-    let mut elsewhere = configmap("a", json!({}));
-    elsewhere["metadata"]["namespace"] = json!("kube-system");
+    let mut other_namespace = configmap("a", json!({}));
+    other_namespace["metadata"]["namespace"] = json!("kube-system");
     assert_eq!(
-        server.put(&path, &elsewhere).await.expect(400)["message"],
+        server.put(&path, &other_namespace).await.expect(400)["message"],
         "the namespace of the provided object does not match the namespace sent on the request"
     );
     assert_eq!(
@@ -142,28 +143,28 @@ async fn updates_respect_versions_and_identity() {
     server.put(&format!("{leases}/l"), &lease).await.expect(422);
 }
 
-/// Many charts write a namespace into every object.
+/// Many Helm charts set a namespace on every object.
 #[tokio::test]
-async fn objects_outside_of_namespaces_lose_one_that_they_name() {
+async fn drops_namespace_from_cluster_scoped_objects() {
     let server = server().await;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
     let metadata = json!({"name": "c", "namespace": "default"});
     let class = json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": metadata, "value": 1});
     let path = format!("{classes}/c");
     let apply = [("content-type", "application/apply-patch+yaml")];
-    let answers = [
+    let responses = [
         server.post(classes, &class).await.expect(201),
         server.put(&path, &class).await.expect(200),
         server.merge(&path, &class).await.expect(200),
         server.send("PATCH", &format!("{path}?fieldManager=me"), &apply, class.to_string()).await.expect(200),
     ];
-    for answer in answers {
-        assert!(answer["metadata"].get("namespace").is_none(), "{answer}");
+    for response in responses {
+        assert!(response["metadata"].get("namespace").is_none(), "{response}");
     }
 }
 
 #[tokio::test]
-async fn writes_that_change_nothing_are_not_written() {
+async fn skips_no_op_writes() {
     let server = server().await;
     let created = server.post(JOBS, &job("pi")).await.expect(201);
     let path = format!("{JOBS}/pi");
@@ -176,13 +177,13 @@ async fn writes_that_change_nothing_are_not_written() {
 }
 
 #[tokio::test]
-async fn patches_of_every_type() {
+async fn applies_every_patch_type() {
     let server = server().await;
     let path = format!("{JOBS}/pi");
     let created = server.post(JOBS, &job("pi")).await.expect(201);
     let labelled = server.merge(&path, &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(200);
     assert_eq!(labelled["metadata"]["labels"]["a"], "b");
-    assert_eq!(labelled["metadata"]["generation"], 1, "labels are no spec change");
+    assert_eq!(labelled["metadata"]["generation"], 1, "label changes do not bump the generation");
     let json_patch = json!([{"op": "replace", "path": "/spec/parallelism", "value": 2}]);
     let patched = server.send("PATCH", &path, &[("content-type", "application/json-patch+json")], json_patch.to_string()).await.expect(200);
     assert_eq!((&patched["spec"]["parallelism"], &patched["metadata"]["generation"]), (&json!(2), &json!(2)));
@@ -193,22 +194,22 @@ async fn patches_of_every_type() {
     let stale = json!({"metadata": {"resourceVersion": created["metadata"]["resourceVersion"]}, "spec": {"backoffLimit": 3}});
     server.merge(&path, &stale).await.expect(409);
     let failing = json!([{"op": "test", "path": "/spec/parallelism", "value": 9}]);
-    let refused = server.send("PATCH", &path, &[("content-type", "application/json-patch+json")], failing.to_string()).await.expect(422);
-    assert_eq!(refused["details"]["causes"][0]["reason"], "UnexpectedServerResponse");
+    let rejected = server.send("PATCH", &path, &[("content-type", "application/json-patch+json")], failing.to_string()).await.expect(422);
+    assert_eq!(rejected["details"]["causes"][0]["reason"], "UnexpectedServerResponse");
     for content_type in ["application/json", "application/apply-patch+cbor", "text/plain"] {
-        let refused = server.send("PATCH", &path, &[("content-type", content_type)], "{}").await.expect(415);
-        assert_eq!(refused["reason"], "UnsupportedMediaType");
+        let rejected = server.send("PATCH", &path, &[("content-type", content_type)], "{}").await.expect(415);
+        assert_eq!(rejected["reason"], "UnsupportedMediaType");
     }
     server.merge(&format!("{JOBS}/missing"), &json!({})).await.expect(404);
     server.merge(&path, &json!({"metadata": {"name": "other"}})).await.expect(400);
     let unknown = server.merge(&format!("{path}?fieldValidation=Strict"), &json!({"spec": {"zz": 1}})).await.expect(422);
     assert!(unknown["message"].as_str().unwrap().contains("unknown field \"spec.zz\""), "{unknown}");
-    let misfit = server.merge(&path, &json!({"metadata": {"labels": {"a": 5}}})).await.expect(422);
-    assert_eq!((&misfit["reason"], &misfit["details"]["causes"][0]["field"]), (&json!("Invalid"), &json!("patch")));
-    // Only a strategic merge makes an integer of it, as upstream.
-    let whole = json!({"spec": {"parallelism": 4.0}}).to_string();
+    let type_error = server.merge(&path, &json!({"metadata": {"labels": {"a": 5}}})).await.expect(422);
+    assert_eq!((&type_error["reason"], &type_error["details"]["causes"][0]["field"]), (&json!("Invalid"), &json!("patch")));
+    // As upstream, only a strategic merge patch converts 4.0 to an integer.
+    let float_patch = json!({"spec": {"parallelism": 4.0}}).to_string();
     for (content_type, code) in [("application/merge-patch+json", 422), ("application/strategic-merge-patch+json", 200)] {
-        server.send("PATCH", &path, &[("content-type", content_type)], whole.clone()).await.expect(code);
+        server.send("PATCH", &path, &[("content-type", content_type)], float_patch.clone()).await.expect(code);
     }
 }
 
@@ -227,7 +228,7 @@ async fn concurrent_patches_are_all_applied() {
 }
 
 #[tokio::test]
-async fn status_and_main_path_do_not_mix() {
+async fn status_and_spec_are_updated_separately() {
     let server = server().await;
     server.post(JOBS, &job("pi")).await.expect(201);
     let path = format!("{JOBS}/pi");

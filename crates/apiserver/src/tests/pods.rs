@@ -1,4 +1,4 @@
-//! Binding and logs.
+//! Tests of Pod binding, logs and admission.
 
 use super::*;
 
@@ -16,8 +16,8 @@ async fn binding_happens_once() {
     assert_eq!(bound["spec"]["nodeName"], "n1");
     let scheduled = bound["status"]["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "PodScheduled").unwrap().clone();
     assert_eq!((scheduled["status"].as_str(), scheduled["lastTransitionTime"].as_str()), (Some("True"), Some("2026-01-01T00:00:00Z")));
-    let again = server.post(&path, &binding(Value::Null)).await.expect(409);
-    assert!(again["message"].as_str().unwrap().contains("already assigned to node \"n1\""), "{again}");
+    let conflict = server.post(&path, &binding(Value::Null)).await.expect(409);
+    assert!(conflict["message"].as_str().unwrap().contains("already assigned to node \"n1\""), "{conflict}");
     server.post(PODS, &pod("q")).await.expect(201);
     let other = json!({"metadata": {"name": "q"}, "target": {"name": "n1"}});
     server.post("/api/v1/namespaces/default/bindings", &other).await.expect(201);
@@ -27,7 +27,7 @@ async fn binding_happens_once() {
 }
 
 #[tokio::test]
-async fn pods_tell_the_zone_of_their_node() {
+async fn copies_topology_labels_from_node() {
     let server = server().await;
     let (region, zone) = ("topology.kubernetes.io/region", "topology.kubernetes.io/zone");
     let node = json!({"metadata": {"name": "n1", "labels": {region: "here", zone: "a", "rack": "7"}}});
@@ -47,8 +47,8 @@ async fn pods_tell_the_zone_of_their_node() {
     }
 }
 
-/// A node whose agent listens on `port`, with a bound pod `p` that runs there.
-async fn running_pod(server: &Server, port: u16) {
+/// Creates a node whose agent listens on `port`, and a Pod `p` running on it.
+async fn create_running_pod(server: &TestServer, port: u16) {
     let node = json!({"metadata": {"name": "n1"}});
     server.post("/api/v1/nodes", &node).await.expect(201);
     let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}], "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
@@ -73,16 +73,16 @@ async fn logs_come_from_the_node_agent() {
     let agent = tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let stream = tokio_rustls::TlsAcceptor::from(Arc::new(tls)).accept(stream).await.unwrap();
-        let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
-        let who = crate::authn::from_certificate(&shown).unwrap().user;
+        let certificate = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
+        let user = crate::authn::from_certificate(&certificate).unwrap().user;
         let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
-            let text = format!("{who} asked for {}\n", request.uri());
+            let text = format!("{user} asked for {}\n", request.uri());
             async move { Ok::<_, std::convert::Infallible>(http::Response::new(Body::from(text))) }
         });
         let io = hyper_util::rt::TokioIo::new(stream);
         let _ = hyper::server::conn::http1::Builder::new().serve_connection(io, service).await;
     });
-    running_pod(&server, port).await;
+    create_running_pod(&server, port).await;
     let reply = server.get_as(&format!("{PODS}/p/log?container=c&tailLines=2&follow=true"), "application/json").await;
     assert_eq!(reply.code, 200, "{}", reply.text);
     assert_eq!(reply.text, "system:apiserver asked for /containerLogs/default/p/c?follow=true&tailLines=2\n");
@@ -96,7 +96,7 @@ async fn an_unreachable_node_agent_is_an_internal_error() {
     let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = closed.local_addr().unwrap().port();
     drop(closed);
-    running_pod(&server, port).await;
+    create_running_pod(&server, port).await;
     let status = server.get(&format!("{PODS}/p/log")).await.expect(500);
     assert_eq!(status["reason"], "InternalError");
     let expected = format!("Internal error occurred: Get \"https://127.0.0.1:{port}/containerLogs/default/p/c\": ");
@@ -111,45 +111,45 @@ async fn an_unreachable_node_agent_is_an_internal_error() {
 #[tokio::test]
 async fn a_pod_needs_its_service_account() {
     let server = server().await;
-    let of = |name: &str, account: Value| {
+    let pod_with_account = |name: &str, account: Value| {
         let mut pod = pod(name);
         pod["spec"]["serviceAccountName"] = account;
         pod
     };
-    let refused = |name: &str| {
+    let expected_message = |name: &str| {
         format!("pods \"{name}\" is forbidden: error looking up service account default/builder: serviceaccount \"builder\" not found")
     };
-    let status = server.post(PODS, &of("p", json!("builder"))).await.expect(403);
-    assert_eq!((status["message"].as_str(), status["reason"].as_str()), (Some(refused("p").as_str()), Some("Forbidden")));
-    server.post(&format!("{PODS}?dryRun=All"), &of("p", json!("builder"))).await.expect(403);
+    let status = server.post(PODS, &pod_with_account("p", json!("builder"))).await.expect(403);
+    assert_eq!((status["message"].as_str(), status["reason"].as_str()), (Some(expected_message("p").as_str()), Some("Forbidden")));
+    server.post(&format!("{PODS}?dryRun=All"), &pod_with_account("p", json!("builder"))).await.expect(403);
     let mut old_name = pod("p");
     old_name["spec"]["serviceAccount"] = json!("builder");
     server.post(PODS, &old_name).await.expect(403);
-    let mut generated = of("", json!("builder"));
+    let mut generated = pod_with_account("", json!("builder"));
     generated["metadata"] = json!({"generateName": "q-"});
-    assert_eq!(server.post(PODS, &generated).await.expect(403)["message"], refused("q-"));
+    assert_eq!(server.post(PODS, &generated).await.expect(403)["message"], expected_message("q-"));
     assert_eq!(server.get(&format!("{PODS}/p")).await.code, 404);
 
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     server.post(accounts, &json!({"metadata": {"name": "builder"}})).await.expect(201);
-    server.post(PODS, &of("p", json!("builder"))).await.expect(201);
-    // The account of another namespace is none of this one.
+    server.post(PODS, &pod_with_account("p", json!("builder"))).await.expect(201);
+    // An account in another namespace does not count.
     server.post("/api/v1/namespaces", &json!({"metadata": {"name": "other"}})).await.expect(201);
-    server.post("/api/v1/namespaces/other/pods", &of("p", json!("builder"))).await.expect(403);
-    // The account may go while its Pod lives on.
+    server.post("/api/v1/namespaces/other/pods", &pod_with_account("p", json!("builder"))).await.expect(403);
+    // The account can be deleted while its Pod exists.
     server.delete(&format!("{accounts}/builder"), None).await.expect(200);
     server.merge(&format!("{PODS}/p"), &json!({"metadata": {"labels": {"a": "b"}}})).await.expect(200);
 
-    // The one that everybody has comes back by itself, or with the next Pod, whichever is first.
+    // The default account is restored in the background or by the next Pod, whichever comes first.
     server.delete(&format!("{accounts}/default"), None).await.expect(200);
     server.post(&format!("{PODS}?dryRun=All"), &pod("q")).await.expect(201);
     server.post(PODS, &pod("q")).await.expect(201);
     server.get(&format!("{accounts}/default")).await.expect(200);
 }
 
-/// Whoever sees a new namespace on a watch may create a Pod at once.
+/// A client that sees a new namespace on a watch can create a Pod in it immediately.
 #[tokio::test]
-async fn no_pod_is_too_early_for_a_new_namespace() {
+async fn new_namespace_accepts_pods_immediately() {
     let server = server().await;
     let mut namespaces = server.watch("/api/v1/namespaces?watch=true&resourceVersion=1").await;
     let create = async {
@@ -173,20 +173,20 @@ async fn no_pod_is_too_early_for_a_new_namespace() {
 }
 
 #[tokio::test]
-async fn how_long_pods_stay_on_lost_nodes() {
+async fn defaults_node_loss_tolerations() {
     let server = server().await;
     let seconds = |pod: &Value| -> Vec<(String, i64)> {
         let tolerations = pod["spec"]["tolerations"].as_array().unwrap().iter();
-        tolerations.map(|one| (one["key"].as_str().unwrap().to_owned(), one["tolerationSeconds"].as_i64().unwrap())).collect()
+        tolerations.map(|toleration| (toleration["key"].as_str().unwrap().to_owned(), toleration["tolerationSeconds"].as_i64().unwrap())).collect()
     };
     let (not_ready, unreachable) = ("node.kubernetes.io/not-ready".to_owned(), "node.kubernetes.io/unreachable".to_owned());
-    let usual = server.post(PODS, &pod("usual")).await.expect(201);
-    assert_eq!(seconds(&usual), [(not_ready.clone(), 300), (unreachable.clone(), 300)]);
+    let defaulted = server.post(PODS, &pod("usual")).await.expect(201);
+    assert_eq!(seconds(&defaulted), [(not_ready.clone(), 300), (unreachable.clone(), 300)]);
     server.api.tolerate_lost_nodes(crate::NodeLossTolerations { not_ready: 5, unreachable: 7 });
     let short = server.post(PODS, &pod("short")).await.expect(201);
     assert_eq!(seconds(&short), [(not_ready.clone(), 5), (unreachable.clone(), 7)]);
-    let mut own = pod("own");
-    own["spec"]["tolerations"] = json!([{"key": unreachable, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]);
-    let own = server.post(PODS, &own).await.expect(201);
-    assert_eq!(seconds(&own), [(unreachable, 1), (not_ready, 5)]);
+    let mut explicit = pod("own");
+    explicit["spec"]["tolerations"] = json!([{"key": unreachable, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]);
+    let explicit = server.post(PODS, &explicit).await.expect(201);
+    assert_eq!(seconds(&explicit), [(unreachable, 1), (not_ready, 5)]);
 }

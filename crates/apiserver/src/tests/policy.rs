@@ -1,10 +1,10 @@
-//! Evictions with and without a budget, Pod security levels, Events in both groups.
+//! Tests of evictions, Pod Security levels and Events in both API groups.
 
 use super::*;
 
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
 
-async fn running(server: &Server, name: &str) {
+async fn create_running_pod(server: &TestServer, name: &str) {
     let mut pod = pod(name);
     pod["metadata"]["labels"] = json!({"app": "a"});
     server.post(PODS, &pod).await.expect(201);
@@ -18,15 +18,15 @@ fn eviction(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn evictions_ask_the_budget() {
+async fn eviction_respects_budget() {
     let server = server().await;
     for name in ["p", "q"] {
-        running(&server, name).await;
+        create_running_pod(&server, name).await;
     }
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}}});
     server.post(BUDGETS, &budget).await.expect(201);
-    // No controller has looked yet.
+    // The controller has not observed the budget yet.
     let early = server.post(&format!("{PODS}/p/eviction"), &eviction("p")).await.expect(429);
     assert_eq!(early["details"]["causes"][0]["reason"], "DisruptionBudget", "{early}");
     assert_eq!(early["details"]["retryAfterSeconds"], 10);
@@ -35,22 +35,23 @@ async fn evictions_ask_the_budget() {
     server.merge(&format!("{BUDGETS}/b/status"), &status).await.expect(200);
     server.post(&format!("{PODS}/p/eviction?dryRun=All"), &eviction("p")).await.expect(201);
     server.post(&format!("{PODS}/p/eviction"), &eviction("q")).await.expect(400);
-    let done = server.post(&format!("{PODS}/p/eviction"), &eviction("p")).await.expect(201);
-    assert_eq!((&done["kind"], &done["status"]), (&json!("Status"), &json!("Success")));
+    let evicted = server.post(&format!("{PODS}/p/eviction"), &eviction("p")).await.expect(201);
+    assert_eq!((&evicted["kind"], &evicted["status"]), (&json!("Status"), &json!("Success")));
     let pod = server.get(&format!("{PODS}/p")).await.expect(200);
     assert!(pod["metadata"]["deletionTimestamp"].is_string(), "{pod}");
     let target = pod["status"]["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "DisruptionTarget").unwrap();
     assert_eq!(target["reason"], "EvictionByEvictionAPI");
-    let left = server.get(&format!("{BUDGETS}/b")).await.expect(200);
-    assert_eq!(left["status"]["disruptionsAllowed"], 0);
-    assert!(left["status"]["disruptedPods"]["p"].is_string(), "{left}");
-    let refused = server.post(&format!("{PODS}/q/eviction"), &eviction("q")).await.expect(429);
-    assert_eq!(refused["message"], "Cannot evict pod as it would violate the pod's disruption budget.");
-    assert_eq!(refused["details"]["causes"][0]["message"], "The disruption budget b does not allow evicting pods currently");
+    let charged = server.get(&format!("{BUDGETS}/b")).await.expect(200);
+    assert_eq!(charged["status"]["disruptionsAllowed"], 0);
+    assert!(charged["status"]["disruptedPods"]["p"].is_string(), "{charged}");
+    let rejected = server.post(&format!("{PODS}/q/eviction"), &eviction("q")).await.expect(429);
+    assert_eq!(rejected["message"], "Cannot evict pod as it would violate the pod's disruption budget.");
+    assert_eq!(rejected["details"]["causes"][0]["message"], "The disruption budget b does not allow evicting pods currently");
     server.post(&format!("{PODS}/none/eviction"), &eviction("none")).await.expect(404);
 }
 
-/// A failure policy has to see that a Pod was disrupted, also when it had not begun to run; no budget is asked about it.
+/// A failure policy must see the disruption even if the Pod never ran. Budgets do not apply to
+/// pending Pods.
 #[tokio::test]
 async fn a_pending_pod_is_marked_too() {
     let server = server().await;
@@ -68,9 +69,9 @@ async fn a_pending_pod_is_marked_too() {
 }
 
 #[tokio::test]
-async fn a_pod_that_is_going_is_marked_and_asks_no_budget() {
+async fn terminating_pod_is_marked_without_charging_budget() {
     let server = server().await;
-    running(&server, "p").await;
+    create_running_pod(&server, "p").await;
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}}});
     server.post(BUDGETS, &budget).await.expect(201);
@@ -81,41 +82,41 @@ async fn a_pod_that_is_going_is_marked_and_asks_no_budget() {
 }
 
 #[tokio::test]
-async fn a_refused_eviction_costs_nothing() {
+async fn rejected_eviction_does_not_charge_budget() {
     let server = server().await;
-    running(&server, "p").await;
+    create_running_pod(&server, "p").await;
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"},
         "spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}}});
     server.post(BUDGETS, &budget).await.expect(201);
     let status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1}});
     server.merge(&format!("{BUDGETS}/b/status"), &status).await.expect(200);
     let before = server.get(&format!("{PODS}/p")).await.expect(200);
-    let with = |preconditions: Value| {
-        let mut asked = eviction("p");
-        asked["deleteOptions"] = json!({"preconditions": preconditions});
-        asked
+    let with_preconditions = |preconditions: Value| {
+        let mut body = eviction("p");
+        body["deleteOptions"] = json!({"preconditions": preconditions});
+        body
     };
-    for wrong in [json!({"resourceVersion": "1"}), json!({"uid": "other"})] {
-        let refused = server.post(&format!("{PODS}/p/eviction"), &with(wrong)).await.expect(409);
-        assert!(refused["message"].as_str().unwrap().contains("in the precondition"), "{refused}");
+    for invalid in [json!({"resourceVersion": "1"}), json!({"uid": "other"})] {
+        let rejected = server.post(&format!("{PODS}/p/eviction"), &with_preconditions(invalid)).await.expect(409);
+        assert!(rejected["message"].as_str().unwrap().contains("in the precondition"), "{rejected}");
         assert_eq!(server.get(&format!("{BUDGETS}/b")).await.expect(200)["status"]["disruptionsAllowed"], 1);
-        assert_eq!(server.get(&format!("{PODS}/p")).await.expect(200), before, "nor is the Pod marked");
+        assert_eq!(server.get(&format!("{PODS}/p")).await.expect(200), before, "the Pod is not marked either");
     }
-    let right = with(json!({"resourceVersion": before["metadata"]["resourceVersion"], "uid": before["metadata"]["uid"]}));
-    server.post(&format!("{PODS}/p/eviction"), &right).await.expect(201);
+    let matching = with_preconditions(json!({"resourceVersion": before["metadata"]["resourceVersion"], "uid": before["metadata"]["uid"]}));
+    server.post(&format!("{PODS}/p/eviction"), &matching).await.expect(201);
     assert_eq!(server.get(&format!("{BUDGETS}/b")).await.expect(200)["status"]["disruptionsAllowed"], 0);
     assert!(server.get(&format!("{PODS}/p")).await.expect(200)["metadata"]["deletionTimestamp"].is_string());
 }
 
 #[tokio::test]
-async fn a_pod_without_a_budget_goes_with_its_options() {
+async fn eviction_honors_delete_options() {
     let server = server().await;
-    running(&server, "p").await;
-    let mut now = eviction("p");
-    now["deleteOptions"] = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": "other"}});
-    server.post(&format!("{PODS}/p/eviction"), &now).await.expect(409);
-    now["deleteOptions"] = json!({"gracePeriodSeconds": 0});
-    server.post(&format!("{PODS}/p/eviction"), &now).await.expect(201);
+    create_running_pod(&server, "p").await;
+    let mut immediate = eviction("p");
+    immediate["deleteOptions"] = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": "other"}});
+    server.post(&format!("{PODS}/p/eviction"), &immediate).await.expect(409);
+    immediate["deleteOptions"] = json!({"gracePeriodSeconds": 0});
+    server.post(&format!("{PODS}/p/eviction"), &immediate).await.expect(201);
     server.get(&format!("{PODS}/p")).await.expect(404);
 }
 
@@ -126,9 +127,9 @@ async fn security_levels_by_namespace() {
     server.merge("/api/v1/namespaces/default", &labels).await.expect(200);
     let mut bad = pod("bad");
     bad["spec"]["hostNetwork"] = json!(true);
-    let refused = server.post(PODS, &bad).await.expect(403);
+    let rejected = server.post(PODS, &bad).await.expect(403);
     assert_eq!(
-        refused["message"],
+        rejected["message"],
         "pods \"bad\" is forbidden: violates PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)"
     );
     let warned = server.post(PODS, &pod("fine")).await;
@@ -144,27 +145,27 @@ async fn security_levels_by_namespace() {
 }
 
 #[tokio::test]
-async fn a_stricter_namespace_tells_of_its_pods() {
+async fn tightening_namespace_warns_about_existing_pods() {
     let server = server().await;
     let mut host = pod("host");
     host["spec"]["hostNetwork"] = json!(true);
     server.post(PODS, &host).await.expect(201);
     server.post(PODS, &pod("plain")).await.expect(201);
     let enforce = |level: &str| json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": level}}});
-    let wrong = server.merge("/api/v1/namespaces/default", &enforce("odd")).await.expect(422);
+    let invalid = server.merge("/api/v1/namespaces/default", &enforce("odd")).await.expect(422);
     let expected = "Namespace \"default\" is invalid: metadata.labels[pod-security.kubernetes.io/enforce]: Invalid value: \"odd\": must be one of \
                     privileged, baseline, restricted";
-    assert_eq!(wrong["message"], expected);
+    assert_eq!(invalid["message"], expected);
     let warned = server.merge("/api/v1/namespaces/default", &enforce("baseline")).await;
     assert_eq!(warned.code, 200, "{}", warned.text);
     let warnings = warned.warnings();
     assert!(warnings.iter().any(|warning| warning.contains("violate the new PodSecurity enforce level")), "{warnings:?}");
     assert!(warnings.iter().any(|warning| warning.contains("host: host namespaces")), "{warnings:?}");
-    // What a new Pod may not be, a running one may not become.
+    // An update cannot introduce a violation either.
     let image = json!({"spec": {"containers": [{"name": "c", "image": "piecework.dev/host"}]}});
     let strategic = [("content-type", "application/strategic-merge-patch+json")];
-    let refused = server.send("PATCH", &format!("{PODS}/plain"), &strategic, image.to_string()).await.expect(403);
-    assert!(refused["message"].as_str().unwrap().contains("violates PodSecurity \"baseline:latest\""), "{refused}");
+    let rejected = server.send("PATCH", &format!("{PODS}/plain"), &strategic, image.to_string()).await.expect(403);
+    assert!(rejected["message"].as_str().unwrap().contains("violates PodSecurity \"baseline:latest\""), "{rejected}");
 }
 
 #[tokio::test]
@@ -177,8 +178,8 @@ async fn events_have_two_forms() {
     server.post(new, &event).await.expect(201);
     let core = server.get("/api/v1/namespaces/default/events/e").await.expect(200);
     assert_eq!((&core["apiVersion"], &core["message"], &core["involvedObject"]["name"]), (&json!("v1"), &json!("n"), &json!("p")));
-    let again = server.get(&format!("{new}?fieldSelector=regarding.name%3Dp")).await.expect(200);
-    assert_eq!((&again["items"][0]["note"], again["items"].as_array().unwrap().len()), (&json!("n"), 1));
+    let list = server.get(&format!("{new}?fieldSelector=regarding.name%3Dp")).await.expect(200);
+    assert_eq!((&list["items"][0]["note"], list["items"].as_array().unwrap().len()), (&json!("n"), 1));
     let series = json!({"series": {"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"}});
     server.merge(&format!("{new}/e"), &series).await.expect(200);
     assert_eq!(server.get("/api/v1/namespaces/default/events/e").await.expect(200)["series"]["count"], 2);
@@ -186,8 +187,8 @@ async fn events_have_two_forms() {
     let mut bare = event.clone();
     bare["metadata"]["name"] = json!("f");
     bare.as_object_mut().unwrap().remove("action");
-    let refused = server.post(new, &bare).await.expect(422);
-    assert!(refused["message"].as_str().unwrap().contains("action: Required value"), "{refused}");
+    let rejected = server.post(new, &bare).await.expect(422);
+    assert!(rejected["message"].as_str().unwrap().contains("action: Required value"), "{rejected}");
     let table = server.get_as(new, "application/json;as=Table;v=v1;g=meta.k8s.io").await.expect(200);
     assert_eq!(table["rows"][0]["cells"][3], "pod/p");
 }

@@ -1,12 +1,13 @@
-//! What Go programs with protobuf bodies send, byte for byte as client-go wrote it (crates/api/tests/data), and what they read back. Every
-//! client decides by the answer's Content-Type (spec/api.md 1.1).
+//! Tests with protobuf bodies recorded from client-go (crates/api/tests/data). Clients decode
+//! responses by their Content-Type (spec/api.md 1.1).
 
 use super::*;
 
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// How clients of the libraries ask: kubectl and the components; a program that sets only its ContentType; one that reads nothing else.
+/// Accept headers of client-go users: kubectl and the components, a program that sets only
+/// ContentType, and a protobuf-only client.
 const ACCEPTS: [&str; 3] = ["application/vnd.kubernetes.protobuf,application/json", "application/vnd.kubernetes.protobuf, */*", PROTOBUF];
-/// The metadata client.
+/// The Accept header of the metadata client.
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
 
 macro_rules! recorded {
@@ -15,7 +16,8 @@ macro_rules! recorded {
     };
 }
 
-/// Takes the first frame of a watch if it is whole: a length, and in it a type and an envelope.
+/// Removes and decodes the first watch frame if it is complete. A frame is a length followed by an
+/// event type and an envelope.
 pub(super) fn take_event(buffer: &mut Vec<u8>) -> Option<Value> {
     let length = u32::from_be_bytes(buffer.get(..4)?.try_into().unwrap()) as usize;
     if buffer.len() < 4 + length {
@@ -27,19 +29,19 @@ pub(super) fn take_event(buffer: &mut Vec<u8>) -> Option<Value> {
     Some(json!({"type": event, "object": piecework_api::protobuf::decode(&frame[envelope..]).unwrap()}))
 }
 
-/// A message with one field, as far as lengths fit into one byte.
+/// Encodes a length-delimited field whose length fits in one byte.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, u8::try_from(content.len()).unwrap()], content].concat()
 }
 
-/// A DeleteOptions as `kubectl drain` and client-go send it. `raw`: its message.
+/// Wraps the `raw` DeleteOptions message in an envelope, as `kubectl drain` and client-go do.
 fn delete_options(raw: &[u8]) -> Vec<u8> {
     let type_meta = [field(1, b"v1"), field(2, b"DeleteOptions")].concat();
     [b"k8s\0".to_vec(), field(1, &type_meta), field(2, raw), field(3, b""), field(4, b"")].concat()
 }
 
 #[tokio::test]
-async fn recorded_bodies_are_stored_and_answered_in_kind() {
+async fn stores_recorded_bodies_and_responds_in_protobuf() {
     let server = server().await;
     server.post("/api/v1/namespaces/default/serviceaccounts", &json!({"metadata": {"name": "x"}})).await.expect(201);
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
@@ -59,30 +61,30 @@ async fn recorded_bodies_are_stored_and_answered_in_kind() {
     for (path, body, name) in rows {
         let reply = server.send("POST", path, &headers, body).await;
         assert_eq!(reply.headers["content-type"], PROTOBUF, "{path}");
-        let made = reply.expect(201);
-        assert_eq!(made["metadata"]["name"].as_str().unwrap_or(""), name, "{path}");
-        let owners = &made["metadata"]["managedFields"];
-        assert!(owners.is_null() || owners[0]["operation"] == "Update", "{path}: {made}");
+        let created = reply.expect(201);
+        assert_eq!(created["metadata"]["name"].as_str().unwrap_or(""), name, "{path}");
+        let owners = &created["metadata"]["managedFields"];
+        assert!(owners.is_null() || owners[0]["operation"] == "Update", "{path}: {created}");
     }
     let token =
         server.send("POST", "/api/v1/namespaces/default/serviceaccounts/x/token", &headers, recorded!("create-token")).await.expect(201);
     assert_eq!(token["spec"]["expirationSeconds"], 600);
-    // What exists already: errors are Statuses in the same form.
-    let again = server.send("POST", JOBS, &headers, recorded!("create-job")).await;
-    assert_eq!((again.code, again.headers["content-type"].to_str().unwrap()), (409, PROTOBUF));
-    assert_eq!(again.json()["reason"], "AlreadyExists");
+    // Errors are encoded as protobuf too.
+    let duplicate = server.send("POST", JOBS, &headers, recorded!("create-job")).await;
+    assert_eq!((duplicate.code, duplicate.headers["content-type"].to_str().unwrap()), (409, PROTOBUF));
+    assert_eq!(duplicate.json()["reason"], "AlreadyExists");
 }
 
 #[tokio::test]
-async fn whoever_prefers_protobuf_reads_it() {
+async fn serves_protobuf_when_preferred() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     for accept in ACCEPTS {
-        let (one, list) = (server.get(&format!("{CONFIGMAPS}/a")).await.json(), server.get(CONFIGMAPS).await.json());
+        let (object, list) = (server.get(&format!("{CONFIGMAPS}/a")).await.json(), server.get(CONFIGMAPS).await.json());
         let reply = server.get_as(&format!("{CONFIGMAPS}/a"), accept).await;
-        assert_eq!((reply.headers["content-type"].to_str().unwrap(), reply.json()), (PROTOBUF, one.clone()), "{accept}");
+        assert_eq!((reply.headers["content-type"].to_str().unwrap(), reply.json()), (PROTOBUF, object.clone()), "{accept}");
         let mut items = list["items"].clone();
-        // Items of a list say their kind only in JSON.
+        // List items carry their kind only in JSON.
         for item in items.as_array_mut().unwrap() {
             let item = item.as_object_mut().unwrap();
             item.remove("kind");
@@ -94,16 +96,16 @@ async fn whoever_prefers_protobuf_reads_it() {
         assert_eq!((missing.headers["content-type"].to_str().unwrap(), &missing.json()["reason"]), (PROTOBUF, &json!("NotFound")));
         let mut events = server.watch_as(&format!("{CONFIGMAPS}?watch=1&resourceVersion=0"), accept).await;
         assert!(events.framed);
-        assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": one}), "{accept}");
+        assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": object}), "{accept}");
         let changed = server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": accept}})).await.expect(200);
         assert_eq!(events.next().await.unwrap(), json!({"type": "MODIFIED", "object": changed}), "{accept}");
         server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "1"}})).await.expect(200);
-        assert_eq!(server.get_as("/apis/batch/v1", accept).await.headers["content-type"], "application/json", "discovery stays what it is");
+        assert_eq!(server.get_as("/apis/batch/v1", accept).await.headers["content-type"], "application/json", "discovery is always JSON");
     }
 }
 
 #[tokio::test]
-async fn metadata_without_the_rest() {
+async fn serves_partial_metadata() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let reply = server.get_as(&format!("{CONFIGMAPS}/a"), METADATA).await;
@@ -115,21 +117,21 @@ async fn metadata_without_the_rest() {
 }
 
 #[tokio::test]
-async fn options_of_deletions_count() {
+async fn honors_delete_options() {
     let server = server().await;
     let headers = [("content-type", PROTOBUF), ("accept", ACCEPTS[0])];
     server.post(PODS, &pod("p")).await.expect(201);
     let path = format!("{PODS}/p");
     // {2: preconditions {1: uid}}
-    let refused = server.send("DELETE", &path, &headers, delete_options(&field(2, &field(1, b"other")))).await.expect(409);
-    assert!(refused["message"].as_str().unwrap().contains("the UID in the precondition (other)"), "{refused}");
+    let conflict = server.send("DELETE", &path, &headers, delete_options(&field(2, &field(1, b"other")))).await.expect(409);
+    assert!(conflict["message"].as_str().unwrap().contains("the UID in the precondition (other)"), "{conflict}");
     // {5: dryRun}
     server.send("DELETE", &path, &headers, delete_options(&field(5, b"All"))).await.expect(200);
     server.get(&path).await.expect(200);
     // {4: propagationPolicy}
-    let wrong = server.send("DELETE", &path, &headers, delete_options(&field(4, b"Sideways"))).await.expect(422);
-    assert_eq!(wrong["details"]["causes"][0]["field"], "propagationPolicy");
-    // {1: gracePeriodSeconds} 0: at once.
+    let invalid = server.send("DELETE", &path, &headers, delete_options(&field(4, b"Sideways"))).await.expect(422);
+    assert_eq!(invalid["details"]["causes"][0]["field"], "propagationPolicy");
+    // {1: gracePeriodSeconds} = 0 deletes immediately.
     server.send("DELETE", &path, &headers, delete_options(&[1 << 3, 0])).await.expect(200);
     server.get(&path).await.expect(404);
 }

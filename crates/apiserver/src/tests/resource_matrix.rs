@@ -56,7 +56,7 @@ fn elements(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-async fn discover(server: &Server) -> Vec<Resource> {
+async fn discover(server: &TestServer) -> Vec<Resource> {
     let groups = server.get("/apis").await.expect(200);
     let versions = elements(&groups["groups"]).flat_map(|group| elements(&group["versions"]));
     let mut resources = Vec::new();
@@ -80,7 +80,7 @@ async fn discover(server: &Server) -> Vec<Resource> {
 
 /// Sends requests for one resource, with bodies and responses in one encoding.
 struct ResourceClient<'a> {
-    server: &'a Server,
+    server: &'a TestServer,
     resource: &'a Resource,
     encoding: &'static str,
 }

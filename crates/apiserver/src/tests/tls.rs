@@ -1,4 +1,4 @@
-//! The socket: certificates, both HTTP versions, shutdown.
+//! Tests of the TLS listener: certificates, connections and shutdown.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn client(mut tls: rustls::ClientConfig) -> HttpsClient {
     Client::builder(TokioExecutor::new()).build(HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build())
 }
 
-/// Trusts `pki`, shows no certificate.
+/// Builds a client that trusts `pki` and presents no certificate.
 pub(super) fn anonymous(pki: &Pki) -> rustls::ClientConfig {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
     let mut roots = rustls::RootCertStore::empty();
@@ -31,10 +31,10 @@ pub(super) fn anonymous(pki: &Pki) -> rustls::ClientConfig {
         .with_no_client_auth()
 }
 
-/// Trusts `pki`, shows a certificate of another authority.
-pub(super) fn with_certificate(pki: &Pki, authority: &Pki, user: &str, groups: &[&str]) -> rustls::ClientConfig {
+/// Builds a client that trusts `pki` and presents a certificate issued by `issuer`.
+pub(super) fn with_certificate(pki: &Pki, issuer: &Pki, user: &str, groups: &[&str]) -> rustls::ClientConfig {
     use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-    let (certificate, key) = authority.client_certificate(user, groups).unwrap();
+    let (certificate, key) = issuer.client_certificate(user, groups).unwrap();
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(pki.ca_pem.as_bytes()).unwrap()).unwrap();
     rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -49,7 +49,7 @@ pub(super) fn with_certificate(pki: &Pki, authority: &Pki, user: &str, groups: &
 }
 
 #[tokio::test]
-async fn certificates_decide_and_shutdown_ends_watches() {
+async fn authenticates_certificates_and_ends_watches_on_shutdown() {
     let server = server().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -61,22 +61,22 @@ async fn certificates_decide_and_shutdown_ends_watches() {
         let request = request("GET", &format!("https://{address}{path}"), &[], Body::empty());
         async move { client.request(request).await }
     };
-    // A connection that never says anything, and one that says nonsense, are in nobody's way.
+    // A silent connection and a plaintext one must not block others.
     let silent = TcpStream::connect(address).await.unwrap();
     TcpStream::connect(address).await.unwrap().write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
 
     let admin = client(server.pki.client_config("admin", &["system:masters"]).unwrap());
     assert_eq!(get(admin.clone(), JOBS).await.unwrap().status(), 200);
-    let nobody = client(server.pki.client_config("eve", &["x", "y"]).unwrap());
-    assert_eq!(get(nobody, JOBS).await.unwrap().status(), 403);
-    let unknown = client(anonymous(&server.pki));
-    assert_eq!(get(unknown.clone(), JOBS).await.unwrap().status(), 403);
-    assert_eq!(get(unknown.clone(), "/version").await.unwrap().status(), 200);
-    assert_eq!(get(unknown, "/readyz").await.unwrap().status(), 200);
+    let unprivileged = client(server.pki.client_config("eve", &["x", "y"]).unwrap());
+    assert_eq!(get(unprivileged, JOBS).await.unwrap().status(), 403);
+    let unauthenticated = client(anonymous(&server.pki));
+    assert_eq!(get(unauthenticated.clone(), JOBS).await.unwrap().status(), 403);
+    assert_eq!(get(unauthenticated.clone(), "/version").await.unwrap().status(), 200);
+    assert_eq!(get(unauthenticated, "/readyz").await.unwrap().status(), 200);
 
-    // A certificate of another authority is refused in the handshake, and another authority's server is not trusted.
-    let elsewhere = tempfile::tempdir().unwrap();
-    let other = Pki::open(elsewhere.path()).unwrap();
+    // The handshake fails if the client trusts another CA or presents a certificate from one.
+    let other_dir = tempfile::tempdir().unwrap();
+    let other = Pki::open(other_dir.path()).unwrap();
     assert!(get(client(other.client_config("admin", &["system:masters"]).unwrap()), JOBS).await.is_err());
     let forged = with_certificate(&server.pki, &other, "admin", &["system:masters"]);
     assert!(get(client(forged), JOBS).await.is_err());
@@ -92,7 +92,7 @@ async fn certificates_decide_and_shutdown_ends_watches() {
 }
 
 #[tokio::test]
-async fn a_certificate_ends_also_on_an_open_connection() {
+async fn certificate_expires_on_open_connection() {
     let server = server().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let jobs = format!("https://{}{JOBS}", listener.local_addr().unwrap());
@@ -108,9 +108,9 @@ async fn a_certificate_ends_also_on_an_open_connection() {
     }
 }
 
-/// A client without `TCP_NODELAY` sends its first request only then.
+/// A client without `TCP_NODELAY` does not send its first request until then.
 #[tokio::test]
-async fn the_end_of_a_handshake_is_acknowledged_at_once() {
+async fn acknowledges_final_handshake_message_immediately() {
     let server = server().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -120,11 +120,12 @@ async fn the_end_of_a_handshake_is_acknowledged_at_once() {
     let connector = tokio_rustls::TlsConnector::from(Arc::new(anonymous(&server.pki)));
     let connect = async || connector.connect(address.ip().into(), TcpStream::connect(address).await.unwrap()).await.unwrap();
     let first = connect().await;
-    // The server has one thread: when it has answered the next client, it is done with this one.
+    // The server is single-threaded, so once it has served the next client it is done with the
+    // first.
     connect().await;
 
-    let ends = format!(":{:04X} 0100007F:{:04X} ", first.get_ref().0.local_addr().unwrap().port(), address.port());
+    let endpoints = format!(":{:04X} 0100007F:{:04X} ", first.get_ref().0.local_addr().unwrap().port(), address.port());
     let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    // proc_net_tcp: the state, then the bytes that are not acknowledged.
-    assert_eq!(sockets.split_once(&ends).unwrap().1.split(':').next(), Some("01 00000000"));
+    // The columns of /proc/net/tcp are the state, then the unacknowledged bytes.
+    assert_eq!(sockets.split_once(&endpoints).unwrap().1.split(':').next(), Some("01 00000000"));
 }

@@ -1,9 +1,9 @@
-//! Watches.
+//! Tests of watches.
 
 use super::*;
 
 #[tokio::test]
-async fn changes_in_order() {
+async fn delivers_changes_in_order() {
     let server = server().await;
     let list = server.get(CONFIGMAPS).await.expect(200);
     let mut events = server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
@@ -14,37 +14,37 @@ async fn changes_in_order() {
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": created}));
     assert_eq!(events.next().await.unwrap(), json!({"type": "MODIFIED", "object": changed}));
-    let gone = events.next().await.unwrap();
-    assert_eq!((gone["type"].as_str(), gone["object"]["data"]["a"].as_str()), (Some("DELETED"), Some("2")));
-    assert_eq!(version_of(&gone["object"]), version_of(&changed) + 1, "a deletion carries its own revision");
-    assert_eq!(events.brief().await, "ADDED b");
+    let deleted = events.next().await.unwrap();
+    assert_eq!((deleted["type"].as_str(), deleted["object"]["data"]["a"].as_str()), (Some("DELETED"), Some("2")));
+    assert_eq!(version_of(&deleted["object"]), version_of(&changed) + 1, "a deletion carries its own revision");
+    assert_eq!(events.next_summary().await, "ADDED b");
 }
 
 #[tokio::test]
-async fn a_watch_without_a_version_begins_with_what_is_there() {
+async fn watch_without_version_starts_with_existing_objects() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
     for query in ["watch=true", "watch=true&resourceVersion=0", "watch=true&resourceVersion=0&limit=500"] {
         let mut events = server.watch(&format!("{CONFIGMAPS}?{query}")).await;
-        assert_eq!((events.brief().await, events.brief().await), ("ADDED a".into(), "ADDED b".into()), "{query}");
+        assert_eq!((events.next_summary().await, events.next_summary().await), ("ADDED a".into(), "ADDED b".into()), "{query}");
     }
-    let mut one = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion=0&fieldSelector=metadata.name%3Db")).await;
-    assert_eq!(one.brief().await, "ADDED b");
+    let mut single = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion=0&fieldSelector=metadata.name%3Db")).await;
+    assert_eq!(single.next_summary().await, "ADDED b");
     server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"a": "2"}})).await.expect(200);
     server.delete(&format!("{CONFIGMAPS}/b"), None).await.expect(200);
-    assert_eq!(one.brief().await, "DELETED b");
+    assert_eq!(single.next_summary().await, "DELETED b");
 }
 
 #[tokio::test]
-async fn a_pod_that_went_at_once_is_told_from_one_that_lost_its_label() {
+async fn distinguishes_deletion_from_label_change() {
     let server = server().await;
     let mut events = server.watch(&format!("{PODS}?watch=true&labelSelector=x%3D1")).await;
     for name in ["lost", "gone"] {
         let mut labelled = pod(name);
         labelled["metadata"]["labels"] = json!({"x": "1"});
         server.post(PODS, &labelled).await.expect(201);
-        assert_eq!(events.brief().await, format!("ADDED {name}"));
+        assert_eq!(events.next_summary().await, format!("ADDED {name}"));
     }
     server.merge(&format!("{PODS}/lost"), &json!({"metadata": {"labels": {"x": "2"}}})).await.expect(200);
     server.delete(&format!("{PODS}/gone"), None).await.expect(200);
@@ -55,22 +55,22 @@ async fn a_pod_that_went_at_once_is_told_from_one_that_lost_its_label() {
 }
 
 #[tokio::test]
-async fn who_hears_of_a_deletion_later_is_told_its_time() {
+async fn late_watcher_sees_original_deletion_time() {
     let server = server().await;
     for (name, is_decoded) in [("new", true), ("old", false)] {
         let created = version_of(&server.post(PODS, &pod(name)).await.expect(201));
         if !is_decoded {
-            (0..2).for_each(|_| server.api.storage.decoded.age());
+            (0..2).for_each(|_| server.api.storage.decoded.evict_unused());
         }
-        let answer = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
+        let response = server.delete(&format!("{PODS}/{name}"), None).await.expect(200);
         *server.now.lock().unwrap() += jiff::SignedDuration::from_secs(5);
         let event = server.watch(&format!("{PODS}?watch=true&resourceVersion={created}")).await.next().await.unwrap();
-        assert_eq!(event["object"], answer, "{name}");
+        assert_eq!(event["object"], response, "{name}");
     }
 }
 
 #[tokio::test]
-async fn selectors_look_at_the_state_before() {
+async fn selectors_consider_previous_state() {
     let server = server().await;
     let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true&labelSelector=x%3D1")).await;
     let path = format!("{CONFIGMAPS}/a");
@@ -78,49 +78,49 @@ async fn selectors_look_at_the_state_before() {
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let matching = server.merge(&path, &label(json!("1"))).await.expect(200);
     server.merge(&path, &json!({"data": {"a": "2"}})).await.expect(200);
-    let left = server.merge(&path, &label(json!("2"))).await.expect(200);
+    let unmatched = server.merge(&path, &label(json!("2"))).await.expect(200);
     server.merge(&path, &json!({"data": {"a": "3"}})).await.expect(200);
     server.merge(&path, &label(json!("1"))).await.expect(200);
     server.delete(&path, None).await.expect(200);
     assert_eq!(events.next().await.unwrap(), json!({"type": "ADDED", "object": matching}));
-    assert_eq!(events.brief().await, "MODIFIED a");
-    let gone = events.next().await.unwrap();
-    assert_eq!((gone["type"].as_str(), version_of(&gone["object"])), (Some("DELETED"), version_of(&left)));
-    assert_eq!(events.brief().await, "ADDED a");
-    assert_eq!(events.brief().await, "DELETED a");
+    assert_eq!(events.next_summary().await, "MODIFIED a");
+    let deleted = events.next().await.unwrap();
+    assert_eq!((deleted["type"].as_str(), version_of(&deleted["object"])), (Some("DELETED"), version_of(&unmatched)));
+    assert_eq!(events.next_summary().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "DELETED a");
 }
 
 #[tokio::test]
-async fn watch_lists_mark_the_end_of_the_beginning() {
+async fn bookmark_marks_end_of_initial_events() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut events = server.watch(&format!("{CONFIGMAPS}?{query}")).await;
-    assert_eq!(events.brief().await, "ADDED a");
+    assert_eq!(events.next_summary().await, "ADDED a");
     let bookmark = events.next().await.unwrap();
     assert_eq!(bookmark["type"], "BOOKMARK");
     assert_eq!(bookmark["object"]["metadata"]["annotations"]["k8s.io/initial-events-end"], "true");
     assert_eq!(version_of(&bookmark["object"]), server.store.revision().await.unwrap());
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
-    assert_eq!(events.brief().await, "ADDED b");
+    assert_eq!(events.next_summary().await, "ADDED b");
     let mut silent = server.watch(&format!("{CONFIGMAPS}?watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan")).await;
     server.post(CONFIGMAPS, &configmap("c", json!({}))).await.expect(201);
-    assert_eq!(silent.brief().await, "ADDED c");
+    assert_eq!(silent.next_summary().await, "ADDED c");
 }
 
 #[tokio::test]
 async fn bookmarks_and_timeouts() {
     let server = server().await;
     let mut plain = server.watch(&format!("{PODS}?watch=true&timeoutSeconds=1&resourceVersion=0")).await;
-    assert_eq!(plain.brief().await, "end", "nobody asked for bookmarks");
+    assert_eq!(plain.next_summary().await, "end", "bookmarks were not requested");
     let mut events = server.watch(&format!("{PODS}?watch=true&timeoutSeconds=1&allowWatchBookmarks=true&resourceVersion=0")).await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     let now = server.store.revision().await.unwrap();
     let bookmark = events.next().await.unwrap();
     assert_eq!((bookmark["type"].as_str(), bookmark["object"]["kind"].as_str()), (Some("BOOKMARK"), Some("Pod")));
-    assert_eq!(version_of(&bookmark["object"]), now, "moves on although no pod changed");
+    assert_eq!(version_of(&bookmark["object"]), now, "advances although no pod changed");
     assert!(bookmark["object"]["metadata"].get("annotations").is_none());
-    assert_eq!(events.brief().await, "end");
+    assert_eq!(events.next_summary().await, "end");
 }
 
 #[tokio::test]
@@ -139,13 +139,13 @@ async fn an_old_version_is_expired() {
 }
 
 #[tokio::test]
-async fn a_version_of_the_future_is_silent() {
+async fn future_version_skips_earlier_events() {
     let server = server().await;
     let now = server.store.revision().await.unwrap();
     let mut events = server.watch(&format!("{CONFIGMAPS}?watch=true&resourceVersion={}", now + 1)).await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     server.post(CONFIGMAPS, &configmap("b", json!({}))).await.expect(201);
-    assert_eq!(events.brief().await, "ADDED b");
+    assert_eq!(events.next_summary().await, "ADDED b");
 }
 
 #[tokio::test]
@@ -209,33 +209,33 @@ async fn a_list_and_a_watch_leave_no_gap() {
     };
     let reading = async {
         let list = server.get(CONFIGMAPS).await.expect(200);
-        let mut known = list["items"].as_array().unwrap().len();
+        let mut count = list["items"].as_array().unwrap().len();
         let mut events = server.watch(&format!("{CONFIGMAPS}?watch=1&resourceVersion={}", version_of(&list))).await;
-        while known < 40 {
+        while count < 40 {
             assert_eq!(events.next().await.unwrap()["type"], "ADDED");
-            known += 1;
+            count += 1;
         }
-        known
+        count
     };
     assert_eq!(futures::join!(writing, reading).1, 40);
 }
 
 #[tokio::test]
-async fn one_object_and_the_legacy_prefix() {
+async fn legacy_prefix_watches_single_object() {
     let server = server().await;
     for name in ["a", "b"] {
         server.post(CONFIGMAPS, &configmap(name, json!({}))).await.expect(201);
     }
     let legacy = CONFIGMAPS.replace("/api/v1/", "/api/v1/watch/");
-    // Without the prefix one object is read, whatever the query says.
+    // Without the legacy prefix, `watch=true` is ignored for a single object.
     assert_eq!(server.get(&format!("{CONFIGMAPS}/b?watch=true")).await.expect(200)["kind"], "ConfigMap");
     for path in [format!("{legacy}/b"), format!("{legacy}/b?watch=false")] {
         let mut events = server.watch(&path).await;
-        assert_eq!(events.brief().await, "ADDED b", "{path}");
+        assert_eq!(events.next_summary().await, "ADDED b", "{path}");
         server.merge(&format!("{CONFIGMAPS}/a"), &json!({"data": {"x": path}})).await.expect(200);
         server.merge(&format!("{CONFIGMAPS}/b"), &json!({"data": {"x": path}})).await.expect(200);
-        assert_eq!(events.brief().await, "MODIFIED b", "{path}");
+        assert_eq!(events.next_summary().await, "MODIFIED b", "{path}");
     }
     let mut events = server.watch(&legacy).await;
-    assert!(events.brief().await.starts_with("ADDED "));
+    assert!(events.next_summary().await.starts_with("ADDED "));
 }

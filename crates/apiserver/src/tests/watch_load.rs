@@ -1,5 +1,5 @@
-//! Many watches while many write: everybody sees every event once and in order. `piecework-bench watches` does the same over sockets, with
-//! a thousand.
+//! Checks that many watchers see every event exactly once and in order under concurrent writes.
+//! `piecework-bench watches` does the same with a thousand watchers over sockets.
 
 use super::*;
 
@@ -18,12 +18,12 @@ async fn every_watch_sees_every_event_once_and_in_order() {
     for _ in 0..WATCHES {
         watches.push(server.watch(&format!("{PODS}?watch=1&resourceVersion={begin}")).await);
     }
-    // Reading goes on beside writing, not only after it.
+    // Read concurrently with the writes.
     let reading = futures::future::join_all(watches.into_iter().map(|mut events| {
         tokio::spawn(async move {
             let mut seen = Vec::new();
             loop {
-                let event = events.next().await.expect("the watch goes on until the last Pod comes");
+                let event = events.next().await.expect("watch ended before the last Pod");
                 seen.push((version_of(&event["object"]), event["type"].as_str().unwrap().to_owned()));
                 if event["object"]["metadata"]["name"] == "last" {
                     return seen;

@@ -1,7 +1,8 @@
-//! The audit log: one JSON line per request (audit.k8s.io/v1 Event, level Metadata).
+//! Writes the audit log: one `audit.k8s.io/v1` Event per request, as a JSON line at level Metadata.
 //!
-//! In: finished requests. Out: lines in the file that has the log's name at the moment, in the order of their ends. Never: a body or a
-//! token; a request that waits for the disk: what does not fit into the queue is dropped, and the log says how much.
+//! Events are written in completion order and contain no bodies or tokens. The file is reopened
+//! after rotation. Requests never wait for the disk: if the queue is full, events are dropped and
+//! their number is logged.
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
@@ -27,21 +28,21 @@ use crate::{
     request::{path::Target, verb::Verb},
 };
 
-/// Events that wait for the disk.
-pub const AUDIT_QUEUE: usize = 10_000;
-/// Longest part of a path or User-Agent that is written, in bytes.
+/// Maximum audit events waiting to be written.
+pub const AUDIT_QUEUE_CAPACITY: usize = 10_000;
+/// Maximum logged length of a URI or User-Agent, in bytes.
 pub const MAX_AUDIT_TEXT_BYTES: usize = 4096;
 
-/// The open log.
+/// An open audit log.
 pub struct AuditLog {
-    /// None only while it is dropped.
+    /// `None` only during drop.
     queue: Option<mpsc::Sender<Value>>,
     writer: Option<JoinHandle<()>>,
     dropped: Arc<AtomicU64>,
 }
 
 impl Drop for AuditLog {
-    /// What is in the queue is written before the process ends.
+    /// Flushes the queued events.
     fn drop(&mut self) {
         self.queue = None;
         if let Some(writer) = self.writer.take() {
@@ -51,66 +52,68 @@ impl Drop for AuditLog {
 }
 
 /// One finished request.
-pub(crate) struct Finished<'a> {
+pub(crate) struct AuditRecord<'a> {
     pub(crate) id: &'a str,
     pub(crate) uri: &'a str,
     pub(crate) verb: &'a str,
     pub(crate) target: &'a Target,
     pub(crate) headers: &'a HeaderMap,
     pub(crate) address: Option<std::net::IpAddr>,
-    /// As whom it was judged.
+    /// The effective identity, after impersonation.
     pub(crate) caller: &'a Identity,
     pub(crate) impersonator: Option<&'a Identity>,
-    /// Why it was allowed; None: it was not.
+    /// The authorizer's reason, or `None` if the request was not allowed.
     pub(crate) reason: Option<&'a str>,
     pub(crate) code: u16,
     pub(crate) received: Timestamp,
-    pub(crate) finished: Timestamp,
+    pub(crate) finished_at: Timestamp,
 }
 
 impl AuditLog {
-    /// Appends to the file (0600), which is created when it is missing. Lines are written by a thread of their own.
+    /// Opens `path` for appending, creating it with mode 0600, and starts the writer thread.
     ///
     /// # Errors
-    /// When the file cannot be opened, or no thread be started.
+    ///
+    /// Returns [`StartError::AuditLog`] if the file cannot be opened or the thread cannot be
+    /// spawned.
     pub fn open(path: &Path) -> Result<Self, StartError> {
-        let failed = |source| StartError::AuditLog { path: path.to_owned(), source };
-        let file = open(path).map_err(failed)?;
+        let to_error = |source| StartError::AuditLog { path: path.to_owned(), source };
+        let file = open(path).map_err(to_error)?;
         let path = path.to_owned();
-        let (queue, mut events) = mpsc::channel::<Value>(AUDIT_QUEUE);
+        let (queue, mut events) = mpsc::channel::<Value>(AUDIT_QUEUE_CAPACITY);
         let dropped = Arc::new(AtomicU64::new(0));
         let lost = dropped.clone();
         let write = move || {
-            let shown = path.display();
+            let display_path = path.display();
             let mut out = BufWriter::new(file);
             while let Some(event) = events.blocking_recv() {
-                if was_moved(&path, out.get_ref()) {
+                if was_rotated(&path, out.get_ref()) {
                     match open(&path) {
                         Ok(file) => *out.get_mut() = file,
-                        Err(error) => tracing::error!(%error, "opening the audit log {shown} again; the old file is written on"),
+                        Err(error) => tracing::error!(%error, "failed to reopen the audit log {display_path}; continuing with the old file"),
                     }
                 }
-                let mut outcome = Ok(());
-                // The queue may never be empty.
-                let waiting = iter::from_fn(|| events.try_recv().ok()).take(AUDIT_QUEUE);
+                let mut result = Ok(());
+                // Bound the batch, because the queue might never drain.
+                let waiting = iter::from_fn(|| events.try_recv().ok()).take(AUDIT_QUEUE_CAPACITY);
                 for event in iter::once(event).chain(waiting) {
-                    outcome = outcome.and(writeln!(out, "{event}"));
+                    result = result.and(writeln!(out, "{event}"));
                 }
-                if let Err(error) = outcome.and_then(|()| out.flush()) {
-                    tracing::error!(%error, "writing the audit log {shown}");
+                if let Err(error) = result.and_then(|()| out.flush()) {
+                    tracing::error!(%error, "failed to write the audit log {display_path}");
                 }
                 let lost = lost.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    tracing::error!("{lost} events are missing from the audit log {shown}: the disk is too slow");
+                    tracing::error!("{lost} events are missing from the audit log {display_path}: the disk is too slow");
                 }
             }
         };
-        let writer = std::thread::Builder::new().name("audit-log".to_owned()).spawn(write).map_err(failed)?;
+        let writer = std::thread::Builder::new().name("audit-log".to_owned()).spawn(write).map_err(to_error)?;
         Ok(AuditLog { queue: Some(queue), writer: Some(writer), dropped })
     }
 
-    pub(crate) fn record(&self, finished: &Finished<'_>) {
-        if self.queue.as_ref().is_some_and(|queue| queue.try_send(event(finished)).is_err()) {
+    pub(crate) fn record(&self, record: &AuditRecord<'_>) {
+        if self.queue.as_ref().is_some_and(|queue| queue.try_send(build_event(record)).is_err()) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -120,37 +123,37 @@ fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
 }
 
-/// Whether the name belongs to another file by now, or to none: the log was rotated.
-fn was_moved(path: &Path, file: &File) -> bool {
-    let place = |metadata: Metadata| (metadata.dev(), metadata.ino());
-    fs::metadata(path).map(place).ok() != file.metadata().map(place).ok()
+/// Returns whether `path` no longer refers to `file`.
+fn was_rotated(path: &Path, file: &File) -> bool {
+    let file_id = |metadata: Metadata| (metadata.dev(), metadata.ino());
+    fs::metadata(path).map(file_id).ok() != file.metadata().map(file_id).ok()
 }
 
-fn event(finished: &Finished<'_>) -> Value {
-    let agent = finished.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
+fn build_event(record: &AuditRecord<'_>) -> Value {
+    let agent = record.headers.get(USER_AGENT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let mut event = json!({
-        "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": finished.id, "stage": "ResponseComplete",
-        "requestURI": cut(finished.uri), "verb": finished.verb,
-        "user": finished.impersonator.unwrap_or(finished.caller).user_info(),
-        "sourceIPs": finished.address.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "userAgent": cut(agent),
-        "responseStatus": {"metadata": {}, "code": finished.code},
-        "requestReceivedTimestamp": microseconds(finished.received), "stageTimestamp": microseconds(finished.finished),
+        "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata", "auditID": record.id, "stage": "ResponseComplete",
+        "requestURI": truncate(record.uri), "verb": record.verb,
+        "user": record.impersonator.unwrap_or(record.caller).user_info(),
+        "sourceIPs": record.address.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "userAgent": truncate(agent),
+        "responseStatus": {"metadata": {}, "code": record.code},
+        "requestReceivedTimestamp": format_micros(record.received), "stageTimestamp": format_micros(record.finished_at),
         "annotations": {
-            "authorization.k8s.io/decision": if finished.reason.is_some() { "allow" } else { "forbid" },
-            "authorization.k8s.io/reason": finished.reason.unwrap_or_default(),
+            "authorization.k8s.io/decision": if record.reason.is_some() { "allow" } else { "forbid" },
+            "authorization.k8s.io/reason": record.reason.unwrap_or_default(),
         },
     });
-    if finished.impersonator.is_some() {
-        event["impersonatedUser"] = finished.caller.user_info();
+    if record.impersonator.is_some() {
+        event["impersonatedUser"] = record.caller.user_info();
     }
-    if let Some(reference) = reference(finished.target) {
+    if let Some(reference) = object_reference(record.target) {
         event["objectRef"] = reference;
     }
     event
 }
 
-/// The verb as rules name it: of paths that are no resources the method.
+/// Returns the verb as RBAC names it. For non-resource paths that is the lowercase method.
 pub(crate) fn verb(target: &Target, verb: Verb, method: &Method) -> &'static str {
     match (target, method) {
         (Target::Resource(_) | Target::CreateOnly { .. }, _) => verb.name(),
@@ -164,7 +167,7 @@ pub(crate) fn verb(target: &Target, verb: Verb, method: &Method) -> &'static str
     }
 }
 
-fn reference(target: &Target) -> Option<Value> {
+fn object_reference(target: &Target) -> Option<Value> {
     let fields = match target {
         Target::Resource(path) => [
             ("resource", path.kind.plural),
@@ -187,11 +190,11 @@ fn reference(target: &Target) -> Option<Value> {
     Some(Value::Object(fields.iter().filter(|(_, value)| !value.is_empty()).map(|(field, value)| (*field, json!(value))).collect()))
 }
 
-fn cut(text: &str) -> &str {
-    piecework_api::text::cut(text, MAX_AUDIT_TEXT_BYTES)
+fn truncate(text: &str) -> &str {
+    piecework_api::text::truncate(text, MAX_AUDIT_TEXT_BYTES)
 }
 
-fn microseconds(instant: Timestamp) -> String {
+fn format_micros(instant: Timestamp) -> String {
     instant.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
 }
 
@@ -201,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_was_moved_begins_again_under_its_name() {
+    fn reopens_log_after_rotation() {
         let directory = tempfile::tempdir().unwrap();
         let (path, old) = (directory.path().join("audit"), directory.path().join("audit.1"));
         let log = AuditLog::open(&path).unwrap();

@@ -1,7 +1,7 @@
-//! What is left of a request's body when its answer is ready.
+//! Drains the unread part of a request body after the response is ready.
 //!
-//! In: the body of a request. Out: the same body for the one who answers, and a hold on the rest. Never: a client that is cut off while it
-//! still writes: it would see a broken connection and not why it was refused.
+//! Closing the connection while the client is still writing would show it a broken pipe instead of
+//! the error response.
 
 use std::{
     pin::Pin,
@@ -16,32 +16,33 @@ use futures::FutureExt;
 use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt;
 
-/// How long a body that nobody wants is read and thrown away after its request was answered, too large ones included; then the connection
-/// ends.
+/// How long the rest of an unread or oversized body is discarded before the connection is closed.
 pub const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Shared {
     body: Body,
-    begun: bool,
+    started: bool,
 }
 
-/// Both read the same stream.
+/// A body shared between the handler and the drain.
 #[derive(Clone)]
-pub(crate) struct Unread(Arc<Mutex<Shared>>);
+pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
 
-/// Out: the body to answer from, and what to call `discard` on afterwards; nothing for a request without a body.
-pub(crate) fn hold(body: Body) -> (Body, Option<Unread>) {
+/// Returns the body for the handler and, unless it is empty, a handle to call `discard` on
+/// afterwards.
+pub(crate) fn share(body: Body) -> (Body, Option<SharedBody>) {
     if http_body::Body::is_end_stream(&body) {
         return (body, None);
     }
-    let unread = Unread(Arc::new(Mutex::new(Shared { body, begun: false })));
-    (Body::new(unread.clone()), Some(unread))
+    let shared = SharedBody(Arc::new(Mutex::new(Shared { body, started: false })));
+    (Body::new(shared.clone()), Some(shared))
 }
 
-impl Unread {
-    /// Reads the rest beside the answer. `asked`: the client waits to be told to send its body, and need not.
-    pub(crate) fn discard(mut self, asked: bool) {
-        if asked && !self.lock().begun {
+impl SharedBody {
+    /// Discards the rest of the body in the background. Does nothing if the client is still waiting
+    /// for `100 Continue`.
+    pub(crate) fn discard(mut self, expects_continue: bool) {
+        if expects_continue && !self.lock().started {
             return;
         }
         let mut rest = Box::pin(async move { while let Some(Ok(_)) = self.frame().await {} });
@@ -55,13 +56,13 @@ impl Unread {
     }
 }
 
-impl http_body::Body for Unread {
+impl http_body::Body for SharedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let mut shared = self.lock();
-        shared.begun = true;
+        shared.started = true;
         Pin::new(&mut shared.body).poll_frame(context)
     }
 

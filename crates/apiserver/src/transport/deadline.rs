@@ -1,23 +1,22 @@
-//! How long a request may take (spec/api.md 1).
+//! Computes the request timeout (spec/api.md 1).
 //!
-//! In: `?timeout=`, as clients send it (`--request-timeout`). Out: the time until there must be a response. Never: more than the server's
-//! own limit.
+//! Clients can shorten the server's limit with `?timeout=`, as `kubectl --request-timeout` does.
 
 use std::time::Duration;
 
 use piecework_api::{duration, status::Status};
 
-use crate::{error::Outcome, request::query::Query};
+use crate::{error::ApiResult, request::query::Query};
 
-/// Longest time until the response of a request that isn't a watch or a followed log.
+/// Maximum time to respond to a request other than a watch or a followed log.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) fn of(query: &Query) -> Outcome<Duration> {
-    let Some(text) = query.text("timeout") else { return Ok(REQUEST_TIMEOUT) };
-    let wanted = duration::parse(text)
-        .ok_or_else(|| Status::bad_request(format!("invalid timeout specified in the request URL - {}", duration::fault(text))))?;
-    // Nothing, and less than that, is no wish.
-    Ok(if wanted.is_positive() { wanted.unsigned_abs().min(REQUEST_TIMEOUT) } else { REQUEST_TIMEOUT })
+pub(crate) fn from_query(query: &Query) -> ApiResult<Duration> {
+    let Some(text) = query.non_empty("timeout") else { return Ok(REQUEST_TIMEOUT) };
+    let requested = duration::parse(text)
+        .ok_or_else(|| Status::bad_request(format!("invalid timeout specified in the request URL - {}", duration::error_message(text))))?;
+    // Zero or a negative value selects the default.
+    Ok(if requested.is_positive() { requested.unsigned_abs().min(REQUEST_TIMEOUT) } else { REQUEST_TIMEOUT })
 }
 
 #[cfg(test)]
@@ -25,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_of_timeouts() {
+    fn parses_and_caps_timeouts() {
         let cases = [
             ("", Some(60_000)),
             ("timeout=32s", Some(32_000)),
@@ -43,8 +42,8 @@ mod tests {
             ("timeout=.s", None),
         ];
         for (query, expected) in cases {
-            let found = of(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
-            assert_eq!(found, expected, "{query}");
+            let actual = from_query(&Query::parse(Some(query))).ok().map(|limit| limit.as_millis());
+            assert_eq!(actual, expected, "{query}");
         }
     }
 }

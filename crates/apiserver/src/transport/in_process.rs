@@ -1,7 +1,7 @@
-//! The API server as a service for clients in this process.
+//! Serves the API to in-process clients as a tower service.
 //!
-//! In: requests that are trusted to come from one identity. Out: what a socket would get. Never: an identity that the request itself
-//! brings; work on the caller's task, where many requests that somebody makes at once would share one processor.
+//! Requests are authenticated as one fixed identity and otherwise behave as they do over TLS. Each
+//! runs in its own task, so that a caller's concurrent requests can use several CPUs.
 
 use std::{convert::Infallible, panic, sync::Arc, task};
 
@@ -15,11 +15,12 @@ use tower::Service;
 use super::pipeline::{self, Pipeline};
 use crate::{identity::Identity, request::Origin};
 
-/// Cheap to clone: pass it to `kube::Client::new(service, "default")`.
+/// An in-process API service. It is cheap to clone; pass it to
+/// `kube::Client::new(service, "default")`.
 #[derive(Clone)]
 pub struct InProcess {
     pub(crate) pipeline: Arc<Pipeline>,
-    /// Nobody vouches for the caller where there is none.
+    /// The preauthenticated identity. If `None`, requests authenticate through their headers.
     pub(crate) caller: Option<Arc<Identity>>,
 }
 
@@ -43,16 +44,16 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        // In a box: tokio moves it a dozen times.
-        let answer = AbortOnDropHandle::new(tokio::spawn(Box::pin(self.handle(request.map(Body::new)))));
-        let answered = |ended: Result<_, tokio::task::JoinError>| async move {
-            match ended.map_err(tokio::task::JoinError::try_into_panic) {
+        // Boxed because tokio moves the future many times.
+        let handle = AbortOnDropHandle::new(tokio::spawn(Box::pin(self.handle(request.map(Body::new)))));
+        let unwrap_join = |result: Result<_, tokio::task::JoinError>| async move {
+            match result.map_err(tokio::task::JoinError::try_into_panic) {
                 Ok(response) => Ok(response),
-                Err(Ok(fault)) => panic::resume_unwind(fault),
-                // The runtime is on its way out, and the caller with it.
+                Err(Ok(payload)) => panic::resume_unwind(payload),
+                // The runtime is shutting down and will drop the caller too.
                 Err(Err(_)) => std::future::pending().await,
             }
         };
-        answer.then(answered).boxed()
+        handle.then(unwrap_join).boxed()
     }
 }

@@ -1,7 +1,7 @@
-//! TLS listeners (spec/api.md 1).
+//! Accepts TLS connections and serves their requests (spec/api.md 1).
 //!
-//! In: a bound listener. Out: requests with the identity of the connection's certificate. Never: one connection that holds up another; an
-//! open watch after shutdown.
+//! Each connection runs in its own task and is identified by its client certificate. Shutdown ends
+//! all watches.
 
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -30,35 +30,38 @@ use super::pipeline::{self, Pipeline};
 use crate::{
     authn,
     codec::response,
-    flow_control::{intake::Intake, rejection_pacing::Refusals},
+    flow_control::{intake::Intake, rejection_pacing::RejectionPacer},
     identity::Identity,
     keepalive,
     request::{
         Origin,
         connection::{Connection, Connections},
-        shutdown::Stop,
+        shutdown::ShutdownSignal,
     },
 };
 
-/// How long a TLS handshake may take to begin, and then from its turn on.
+/// Timeout for the first bytes of a TLS handshake, and again for completing it once it is admitted.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the head of a request may take to arrive, counted from the end of the request before it: so also how long a connection may
-/// rest. Longer than clients keep one (90 s in Go), or a request would now and then meet a connection that is just being closed.
+/// Timeout for receiving request headers, counted from the end of the previous request, so it is
+/// also the idle timeout. It exceeds the clients' idle timeout (90 s in Go) to avoid closing a
+/// connection just as it is reused.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(100);
-/// Largest head of a request, in bytes.
+/// Maximum size of the request headers in bytes.
 pub const MAX_HEADER_BYTES: usize = 64 * 1024;
-/// Most requests at once on one HTTP/2 connection.
+/// Maximum concurrent requests per HTTP/2 connection.
 pub const MAX_CONCURRENT_STREAMS: u32 = 250;
-/// Most connections that may stay. For each further one, one of whoever has most is asked to leave.
+/// Maximum active connections. Each additional one evicts a connection of the heaviest user.
 pub const MAX_CONNECTIONS: usize = 10_000;
-/// Fewer where the process may not open so many files for each: the others are for streams, containers and the store.
+/// File descriptors budgeted per connection; a low descriptor limit reduces the connection limit.
+/// The remainder is left for streams, containers and the store.
 pub const OPEN_FILES_PER_CONNECTION: usize = 3;
-/// Connections that are finishing their requests after they were asked to leave, and at most half as many as may stay; beyond them new ones
-/// wait in the kernel's queue.
-pub const LEAVING_CONNECTIONS: usize = 1000;
+/// Maximum evicted connections that are still draining, capped at half the connection limit. Beyond
+/// that, new connections wait in the kernel's backlog.
+pub const MAX_DRAINING_CONNECTIONS: usize = 1000;
 /// Pause after a failed accept (out of file descriptors).
 pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// How long running requests may take to end after shutdown began, or after their connection was asked to leave.
+/// How long in-flight requests may take to finish after shutdown or the eviction of their
+/// connection.
 pub const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve(
@@ -66,30 +69,31 @@ pub(crate) async fn serve(
     listener: TcpListener,
     mut tls: rustls::ServerConfig,
     mut shutdown: watch::Receiver<bool>,
-    most_connections: usize,
+    max_connections: usize,
 ) -> io::Result<()> {
     // Upgrade requests arrive as HTTP/1.1, so h2 is never offered alone.
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session has the certificate of its first connection, which may have ended and been renewed since.
+    // Disable resumption: a resumed session keeps its original certificate, which may have expired
+    // and been renewed since.
     (tls.session_storage, tls.send_tls13_tickets) = (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
-    let (intake, leaving) = (Intake::new(), LEAVING_CONNECTIONS.min(most_connections.div_ceil(2)));
+    let (intake, max_draining) = (Intake::new(), MAX_DRAINING_CONNECTIONS.min(max_connections.div_ceil(2)));
     let (mut tasks, mut connections) = (JoinSet::new(), Connections::default());
     loop {
         tokio::select! {
             biased;
-            () = turned_true(&mut shutdown) => break,
-            // One that has panicked stays in the table until it is displaced.
-            Some(ended) = tasks.join_next() => ended.into_iter().for_each(|number| connections.remove(number)),
-            accepted = listener.accept(), if tasks.len() < most_connections + leaving => match accepted {
+            () = wait_for_shutdown(&mut shutdown) => break,
+            // A connection whose task panicked stays in the table until it is evicted.
+            Some(finished) = tasks.join_next() => finished.into_iter().for_each(|id| connections.remove(id)),
+            accepted = listener.accept(), if tasks.len() < max_connections + max_draining => match accepted {
                 Ok((stream, peer)) => {
-                    let (number, own) = connections.add(peer.ip(), most_connections);
-                    let served = connection(pipeline.clone(), (acceptor.clone(), intake.clone()), (stream, peer, own), stopping.clone());
-                    tasks.spawn(served.map(move |()| number));
+                    let (id, handle) = connections.add(peer.ip(), max_connections);
+                    let serving = serve_connection(pipeline.clone(), (acceptor.clone(), intake.clone()), (stream, peer, handle), stopping.clone());
+                    tasks.spawn(serving.map(move |()| id));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accepting a connection");
+                    tracing::warn!(%error, "failed to accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             },
@@ -97,59 +101,60 @@ pub(crate) async fn serve(
     }
     drop(listener);
     let _ = stop.send(true);
-    let ended = async { while tasks.join_next().await.is_some() {} };
-    if timeout(SHUTDOWN_GRACE, ended).await.is_err() {
+    let finished = async { while tasks.join_next().await.is_some() {} };
+    if timeout(SHUTDOWN_GRACE, finished).await.is_err() {
         tracing::warn!("connections were still open after {} s", SHUTDOWN_GRACE.as_secs());
     }
     Ok(())
 }
 
-async fn connection(
+async fn serve_connection(
     pipeline: Arc<Pipeline>,
     (acceptor, intake): (TlsAcceptor, Intake),
-    (stream, peer, own): (TcpStream, SocketAddr, Connection),
+    (stream, peer, handle): (TcpStream, SocketAddr, Connection),
     mut stopping: watch::Receiver<bool>,
 ) {
-    // Events of a watch are small and must not wait for each other.
+    // Watch events are small and must not be delayed by Nagle's algorithm.
     let _ = stream.set_nodelay(true);
-    let _ = keepalive::of_client(&stream);
+    let _ = keepalive::enable(&stream);
     let handshake = async {
-        // Its turn is for when there is something to work on, and how long that takes to come is not the client's fault.
+        // Queue only once there is data to process. Time in the queue does not count against the
+        // client.
         timeout(HANDSHAKE_TIMEOUT, stream.readable()).await??;
-        intake.handshake(peer).await;
+        intake.admit_handshake(peer).await;
         timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
     };
     let handshake = tokio::select! {
         biased;
-        () = turned_true(&mut stopping) => return,
-        () = own.displaced() => return,
+        () = wait_for_shutdown(&mut stopping) => return,
+        () = handle.evicted() => return,
         handshake = handshake => handshake,
     };
     let stream = match handshake {
         Ok(stream) => stream,
         Err(error) => {
-            tracing::debug!(%error, "TLS handshake");
+            tracing::debug!(%error, "TLS handshake failed");
             return;
         }
     };
-    // Nothing answers the last message of the handshake, so the kernel would acknowledge it 40 ms later. Clients that hold a small packet
-    // back until then, as kube-rs does, would send their first request as late.
+    // The last handshake message gets no reply, so the kernel would delay its ACK by 40 ms. Clients
+    // that use Nagle's algorithm, such as kube-rs, would delay their first request just as long.
     let _ = socket2::SockRef::from(stream.get_ref().0).set_tcp_quickack(true);
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let caller = certificate.and_then(|certificate| authn::from_certificate(certificate)).map(|identity| Arc::new(identity.known()));
-    let certificate_end = certificate.and_then(|certificate| authn::end_of_certificate(certificate));
-    let requests = Arc::new(Requests {
+    let caller = certificate.and_then(|certificate| authn::from_certificate(certificate)).map(|identity| Arc::new(identity.into_authenticated()));
+    let certificate_expiry = certificate.and_then(|certificate| authn::certificate_expiry(certificate));
+    let state = Arc::new(ConnectionService {
         pipeline,
         intake,
         caller,
-        certificate_end,
+        certificate_expiry,
         peer,
-        connection: own.clone(),
-        stop: Stop(stopping.clone()),
-        refusals: Refusals::default(),
+        connection: handle.clone(),
+        stop: ShutdownSignal(stopping.clone()),
+        pacer: RejectionPacer::default(),
     });
-    // In a box: hyper moves it several times.
-    let service = service_fn(move |request| Box::pin(Arc::clone(&requests).answer(request)));
+    // Boxed because hyper moves the future several times.
+    let service = service_fn(move |request| Box::pin(Arc::clone(&state).handle(request)));
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
     builder
@@ -158,66 +163,67 @@ async fn connection(
         .max_header_list_size(MAX_HEADER_BYTES as u32)
         .max_concurrent_streams(MAX_CONCURRENT_STREAMS)
         .keep_alive_interval(HTTP2_PING_INTERVAL);
-    let served = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-    tokio::pin!(served);
-    let ending = async {
+    let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    tokio::pin!(serving);
+    let close_signal = async {
         tokio::select! {
             biased;
-            () = own.hung_up() => Ending::AtOnce,
-            () = own.displaced() => Ending::AfterRequests,
-            () = turned_true(&mut stopping) => Ending::AfterRequests,
+            () = handle.aborted() => CloseMode::Immediate,
+            () = handle.evicted() => CloseMode::Graceful,
+            () = wait_for_shutdown(&mut stopping) => CloseMode::Graceful,
         }
     };
-    // So it is polled only when it was woken itself, and not whenever a request was.
-    let mut ending = FuturesUnordered::from_iter([ending]);
-    let ended = match select(served.as_mut(), ending.select_next_some()).await {
+    // `FuturesUnordered` polls it only when it is woken itself, not on every request wakeup.
+    let mut close_signal = FuturesUnordered::from_iter([close_signal]);
+    let result = match select(serving.as_mut(), close_signal.select_next_some()).await {
         Either::Left((result, _)) => Ok(result),
-        Either::Right((Ending::AtOnce, _)) => return,
-        Either::Right((Ending::AfterRequests, _)) => {
-            served.as_mut().graceful_shutdown();
-            timeout(SHUTDOWN_GRACE, served).await
+        Either::Right((CloseMode::Immediate, _)) => return,
+        Either::Right((CloseMode::Graceful, _)) => {
+            serving.as_mut().graceful_shutdown();
+            timeout(SHUTDOWN_GRACE, serving).await
         }
     };
-    if let Ok(Err(error)) = ended {
-        tracing::debug!(%error, "connection");
+    if let Ok(Err(error)) = result {
+        tracing::debug!(%error, "connection closed with an error");
     }
 }
 
-enum Ending {
-    AtOnce,
-    AfterRequests,
+enum CloseMode {
+    Immediate,
+    Graceful,
 }
 
-/// What the requests of one connection share.
-struct Requests {
+/// The state shared by the requests of one connection.
+struct ConnectionService {
     pipeline: Arc<Pipeline>,
     intake: Intake,
-    /// Whom the certificate names.
+    /// The identity in the client certificate.
     caller: Option<Arc<Identity>>,
-    /// In seconds since 1970. The handshake has looked at it, but a connection may last longer.
-    certificate_end: Option<i64>,
+    /// Unix timestamp in seconds. The handshake checks it, but a connection can outlive the
+    /// certificate.
+    certificate_expiry: Option<i64>,
     peer: SocketAddr,
     connection: Connection,
-    stop: Stop,
-    refusals: Refusals,
+    stop: ShutdownSignal,
+    pacer: RejectionPacer,
 }
 
-impl Requests {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
-        let Requests { pipeline, intake, caller, certificate_end, peer, connection, stop, refusals } = &*self;
-        let came = Instant::now();
-        if certificate_end.is_some_and(|end| pipeline.now().as_second() > end) {
-            // Who has a new one shows it with the next connection.
-            connection.displace();
+impl ConnectionService {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+        let ConnectionService { pipeline, intake, caller, certificate_expiry, peer, connection, stop, pacer } = &*self;
+        let received_at = Instant::now();
+        if certificate_expiry.is_some_and(|end| pipeline.now().as_second() > end) {
+            // Force a reconnect, so that the client can present a renewed certificate.
+            connection.evict();
             return Ok(response::failure(&Status::unauthorized().into(), request.headers()));
         }
         let request = request.map(Body::new);
-        intake.request(caller.as_deref(), *peer, request.headers(), connection).await;
+        intake.admit_request(caller.as_deref(), *peer, request.headers(), connection).await;
         let origin = Origin { caller: caller.clone(), peer: Some(*peer), connection: Some(connection.clone()), stop: Some(stop.clone()) };
         let response = pipeline::handle(Arc::clone(pipeline), origin, request).await;
-        if let Some(turn) = refusals.turn(&response, came) {
-            // Or sooner, when the server ends.
-            let _ = tokio::time::timeout_at(turn, turned_true(&mut stop.0.clone())).await;
+        if let Some(send_at) = pacer.schedule(&response, received_at) {
+            // Shutdown cuts the delay short.
+            let _ = tokio::time::timeout_at(send_at, wait_for_shutdown(&mut stop.0.clone())).await;
         }
         Ok(response)
     }
@@ -226,7 +232,7 @@ impl Requests {
 /// How often an idle HTTP/2 connection is probed, so that a vanished client's watches end.
 pub const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Returns when the value is true, or can never become so because its sender is gone.
-async fn turned_true(receiver: &mut watch::Receiver<bool>) {
+/// Waits until the value is true or its sender is dropped.
+async fn wait_for_shutdown(receiver: &mut watch::Receiver<bool>) {
     let _ = receiver.wait_for(|value| *value).await;
 }

@@ -15,7 +15,7 @@ use piecework_api::status::Status;
 use tokio::time::Instant;
 
 use super::{
-    audit::{self, AuditLog, Finished},
+    audit::{self, AuditLog, AuditRecord},
     body_drain, deadline,
 };
 use crate::{
@@ -23,18 +23,18 @@ use crate::{
     authz::{Authorizer, filter, impersonation},
     clock::Clock,
     codec::{body, compression, pretty, response},
-    error::{Failure, Outcome},
-    flow_control::{FlowControl, rejection_pacing, seats::Place},
+    error::{ApiError, ApiResult},
+    flow_control::{FlowControl, rejection_pacing, seats::RequestPermit},
     handlers::{Exchange, HandlerState, router},
     identity::Identity,
     metrics::Metrics,
     offload,
     random::Identifiers,
-    request::{Origin, RequestInfo, path::Target, query::Query, route::Asked, verb::Verb},
+    request::{Origin, RequestInfo, path::Target, query::Query, route::Route, verb::Verb},
     strategy::KindStrategy,
 };
 
-/// Longest `Audit-ID` of a client that is echoed, in bytes.
+/// Maximum length of a client's `Audit-ID` that is echoed, in bytes.
 const MAX_AUDIT_ID_BYTES: usize = 64;
 
 /// The stages of request processing.
@@ -55,26 +55,26 @@ impl Pipeline {
     }
 }
 
-/// A request that the audit log hears of once: with its answer, or when nobody waits for one any more. What it asked for may have happened
-/// all the same, and whoever hangs up at once must not escape the log.
-struct Audited<'a> {
+/// Records a request in the audit log exactly once: on completion, or on drop if it is cancelled. A
+/// cancelled request may still have taken effect.
+struct AuditGuard<'a> {
     pipeline: &'a Pipeline,
     request: RequestInfo,
-    asked: Asked,
+    route: Route,
     id: HeaderValue,
-    /// None: there was no log when it came, or the log has heard of it.
+    /// `None` if auditing was off when the request arrived, or it is already recorded.
     received: Option<Timestamp>,
 }
 
-impl Audited<'_> {
+impl AuditGuard<'_> {
     fn record(&mut self, code: u16) {
-        let Audited { pipeline, request, asked, id, received } = self;
+        let AuditGuard { pipeline, request, route, id, received } = self;
         let (Some(log), Some(received)) = (pipeline.audit.get(), received.take()) else { return };
-        log.record(&Finished {
+        log.record(&AuditRecord {
             id: id.to_str().unwrap_or_default(),
-            uri: asked.uri.path_and_query().map_or(asked.uri.path(), |whole| whole.as_str()),
-            verb: audit::verb(&asked.target, asked.verb, &asked.method),
-            target: &asked.target,
+            uri: route.uri.path_and_query().map_or(route.uri.path(), |path| path.as_str()),
+            verb: audit::verb(&route.target, route.verb, &route.method),
+            target: &route.target,
             headers: &request.headers,
             address: request.peer.map(|peer| peer.ip()),
             caller: &request.caller,
@@ -82,27 +82,27 @@ impl Audited<'_> {
             reason: request.reason.as_deref(),
             code,
             received,
-            finished: pipeline.now(),
+            finished_at: pipeline.now(),
         });
     }
 }
 
-impl Drop for Audited<'_> {
+impl Drop for AuditGuard<'_> {
     fn drop(&mut self) {
-        // "Client closed request", as many servers have it.
+        // 499 is the conventional "client closed request" code.
         self.record(499);
     }
 }
 
 pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Request<Body>) -> Response<Body> {
-    let began = Instant::now();
+    let start = Instant::now();
     let received = pipeline.audit.get().map(|_| pipeline.now());
     let (mut parts, body) = request.into_parts();
-    let (body, unread) = body_drain::hold(body);
+    let (body, unread) = body_drain::share(body);
     let mut query = Query::parse(parts.uri.query());
-    let asked = Asked::read(parts.method, parts.uri, &mut query);
+    let route = Route::parse(parts.method, parts.uri, &mut query);
     let id = audit_id(&pipeline, &parts.headers);
-    let Origin { caller: vouched, peer, connection, stop } = origin;
+    let Origin { caller: transport_identity, peer, connection, stop } = origin;
     let request = RequestInfo {
         caller: Arc::default(),
         impersonator: None,
@@ -115,63 +115,64 @@ pub(crate) async fn handle(pipeline: Arc<Pipeline>, origin: Origin, request: Req
         connection,
     };
     let mut seat = OnceLock::new();
-    let mut audited = Audited { pipeline: &pipeline, request, asked, id, received };
-    let outcome = outcome(&pipeline, &mut audited.request, &seat, vouched, &audited.asked, body).await;
-    let (request, asked) = (&audited.request, &audited.asked);
-    // What a Pod gets is read by that one, also after its answer has begun.
-    if let Some(unread) = unread.filter(|_| outcome.is_err() || asked.passed_on().is_none()) {
-        unread.discard(body::asks(&request.headers));
+    let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received };
+    let result = dispatch_with_timeout(&pipeline, &mut audit_guard.request, &seat, transport_identity, &audit_guard.route, body).await;
+    let (request, route) = (&audit_guard.request, &audit_guard.route);
+    // A proxy target reads the body itself, possibly after its response has started.
+    if let Some(unread) = unread.filter(|_| result.is_err() || route.proxy_target().is_none()) {
+        unread.discard(body::expects_continue(&request.headers));
     }
-    let mut response = outcome.unwrap_or_else(|failure| build_error_response(&failure, &request.headers));
-    audited.record(response.status().as_u16());
-    let Audited { request, asked, id, .. } = &mut audited;
+    let mut response = result.unwrap_or_else(|failure| build_error_response(&failure, &request.headers));
+    audit_guard.record(response.status().as_u16());
+    let AuditGuard { request, route, id, .. } = &mut audit_guard;
     if request.reason.is_some()
-        && let Target::Resource(path) = &asked.target
+        && let Target::Resource(path) = &route.target
         && let Some(warning) = KindStrategy::for_kind(path.kind).deprecation_warning
     {
-        response::warn(response.headers_mut(), &[warning.to_owned()]);
+        response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
     }
-    response::decorate(response.headers_mut(), std::mem::replace(id, HeaderValue::from_static("")));
-    if asked.verb != Verb::Watch && pretty::wanted(&request.query, &request.headers) {
+    response::add_common_headers(response.headers_mut(), std::mem::replace(id, HeaderValue::from_static("")));
+    if route.verb != Verb::Watch && pretty::is_requested(&request.query, &request.headers) {
         response = pretty::indent(response).await;
     }
-    if matches!(asked.verb, Verb::Get | Verb::List) && compression::wanted(&request.headers) {
+    if matches!(route.verb, Verb::Get | Verb::List) && compression::accepts_gzip(&request.headers) {
         response = compression::compress(response, &mut seat).await;
     }
-    if asked.method == Method::HEAD {
-        response::head_only(&mut response);
+    if route.method == Method::HEAD {
+        response::strip_body(&mut response);
     }
-    pipeline.metrics.observe(&asked.target, asked.verb, response.status().as_u16(), began.elapsed());
-    pipeline.flow_control.throttle(request, &seat).unsent_response(response).await
+    pipeline.metrics.observe(&route.target, route.verb, response.status().as_u16(), start.elapsed());
+    pipeline.flow_control.throttle(request, &seat).track_response(response).await
 }
 
-/// What comes of the request in the time that it may take.
-async fn outcome(
+/// Dispatches the request, converting a timeout or panic into an error.
+async fn dispatch_with_timeout(
     pipeline: &Pipeline,
     request: &mut RequestInfo,
-    seat: &OnceLock<Place>,
-    vouched: Option<Arc<Identity>>,
-    asked: &Asked,
+    seat: &OnceLock<RequestPermit>,
+    transport_identity: Option<Arc<Identity>>,
+    route: &Route,
     body: Body,
-) -> Outcome<Response<Body>> {
-    let limit = deadline::of(&request.query);
-    // In a box: it has room for every kind of request, and each future around it would hold it twice and move it once more.
-    let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(pipeline, request, seat, vouched, asked, body)))).catch_unwind();
-    // A watch sends its head at once; a log's head waits for the node agent, which has its own limit. A program in a Pod has as long as it
-    // takes.
+) -> ApiResult<Response<Body>> {
+    let limit = deadline::from_query(&request.query);
+    // Boxed because the future is large, and each enclosing future would store it twice and move it
+    // again.
+    let work = AssertUnwindSafe(offload::run(Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body)))).catch_unwind();
+    // Watches send their headers immediately, and proxied requests may take as long as the target
+    // needs. Log requests are also bounded by the node client's timeout.
     let finished =
-        if asked.verb == Verb::Watch || asked.passed_on().is_some() { Ok(work.await) } else { tokio::time::timeout(limit?, work).await };
+        if route.verb == Verb::Watch || route.proxy_target().is_some() { Ok(work.await) } else { tokio::time::timeout(limit?, work).await };
     match finished {
-        Ok(Ok(outcome)) => outcome,
+        Ok(Ok(result)) => result,
         Ok(Err(_)) => {
-            tracing::error!(path = asked.uri.path(), "a request handler panicked");
+            tracing::error!(path = route.uri.path(), "a request handler panicked");
             Err(Status::internal("this request caused a panic in the server; see its log").into())
         }
         Err(_) => Err(Status::timeout("request did not complete within the allotted timeout", None).into()),
     }
 }
 
-/// The client's `Audit-ID`, or a new one.
+/// Returns the client's `Audit-ID`, or generates one.
 fn audit_id(pipeline: &Pipeline, headers: &http::HeaderMap) -> HeaderValue {
     match headers.get(response::AUDIT_ID) {
         Some(sent) if !sent.is_empty() && sent.len() <= MAX_AUDIT_ID_BYTES => sent.clone(),
@@ -182,31 +183,31 @@ fn audit_id(pipeline: &Pipeline, headers: &http::HeaderMap) -> HeaderValue {
 async fn dispatch(
     pipeline: &Pipeline,
     request: &mut RequestInfo,
-    seat: &OnceLock<Place>,
-    vouched: Option<Arc<Identity>>,
-    asked: &Asked,
+    seat: &OnceLock<RequestPermit>,
+    transport_identity: Option<Arc<Identity>>,
+    route: &Route,
     body: Body,
-) -> Outcome<Response<Body>> {
-    let Asked { method, uri, target, verb } = asked;
+) -> ApiResult<Response<Body>> {
+    let Route { method, uri, target, verb } = route;
 
     authn::take_protocol_token(&mut request.headers);
-    request.caller = authn::authenticate(&pipeline.authenticator, vouched, &request.headers).await?;
+    request.caller = authn::authenticate(&pipeline.authenticator, transport_identity, &request.headers).await?;
 
-    if let Some(other) = impersonation::apply(&pipeline.authorizer, &request.caller, &request.headers).await? {
-        request.impersonator = Some(std::mem::replace(&mut request.caller, Arc::new(other)));
+    if let Some(impersonated) = impersonation::apply(&pipeline.authorizer, &request.caller, &request.headers).await? {
+        request.impersonator = Some(std::mem::replace(&mut request.caller, Arc::new(impersonated)));
     }
     request.reason = Some(filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?);
 
     let mut throttle = pipeline.flow_control.throttle(request, seat);
-    throttle.weigh(&*pipeline.handlers.storage.store, target, *verb);
+    throttle.classify(&*pipeline.handlers.storage.store, target, *verb);
 
-    router::route(&Exchange { state: &pipeline.handlers, request, throttle }, asked, body).await
+    router::route(&Exchange { state: &pipeline.handlers, request, throttle }, route, body).await
 }
 
 /// Encodes a failure, and marks overload rejections so that the listener can pace them.
-fn build_error_response(failure: &Failure, headers: &HeaderMap) -> Response<Body> {
+fn build_error_response(failure: &ApiError, headers: &HeaderMap) -> Response<Body> {
     let mut response = response::failure(failure, headers);
-    if let Failure::Status(status) = failure {
+    if let ApiError::Status(status) = failure {
         rejection_pacing::mark(&mut response, status);
     }
     response

@@ -1,42 +1,42 @@
-//! Watches over sockets, when there are very many: those of who has most are written to less often, and get more at once.
+//! Batches the events of network watches when there are very many.
 //!
-//! In: watches that write, and their shares. Out: when one may write again. Never: a delay for somebody who has just had nothing to read.
-//!
-//! An event for a thousand watches is a thousand wake-ups, encryptions and system calls, whose cost hardly depends on how much they carry.
+//! One event for a thousand watches costs a thousand wakeups, encryptions and system calls, almost
+//! regardless of its size. Clients with the most watches are therefore written to less often, in
+//! larger batches. A watch that has been idle is not delayed.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use crate::flow_control::long_running::Open;
+use crate::flow_control::long_running::LongRunningPermit;
 
-/// How often all watches over sockets together are written to in a second, when events come faster than that. Those of who has few come on
-/// top, up to as much again.
+/// Target writes per second across all network watches. Clients with few watches can add up to the
+/// same amount again.
 pub const WATCH_WRITES_PER_SECOND: u32 = 20_000;
 
-/// One watch.
+/// The pacing state of one watch.
 #[derive(Debug)]
 pub(crate) struct PacedWatch {
-    open: Open,
+    permit: LongRunningPermit,
     next: Option<Instant>,
 }
 
 impl PacedWatch {
-    pub(crate) fn new(open: Open) -> Self {
-        PacedWatch { open, next: None }
+    pub(crate) fn new(permit: LongRunningPermit) -> Self {
+        PacedWatch { permit, next: None }
     }
 
-    /// Resolves when it may write. Dropping the future loses nothing.
-    pub(crate) async fn turn(&self) {
+    /// Waits until the watch may write. Cancel safe.
+    pub(crate) async fn ready(&self) {
         if let Some(next) = self.next {
             sleep_until(next).await;
         }
     }
 
-    /// It is about to write.
-    pub(crate) fn write(&mut self) {
-        let pause = Duration::from_secs(self.open.parts() as u64) / WATCH_WRITES_PER_SECOND;
-        // A timer is no finer than that.
+    /// Records a write and schedules the next allowed one.
+    pub(crate) fn record_write(&mut self) {
+        let pause = Duration::from_secs(self.permit.share_divisor() as u64) / WATCH_WRITES_PER_SECOND;
+        // Timers have millisecond resolution.
         self.next = (pause >= Duration::from_millis(1)).then(|| Instant::now() + pause);
     }
 }
@@ -47,28 +47,28 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::flow_control::long_running::{LongRunning, OPEN_WATCHES};
+    use crate::flow_control::long_running::{LongRunning, MAX_OPEN_WATCHES};
 
-    /// From the first write to the third.
-    async fn waits(watch: &mut PacedWatch) -> Duration {
-        watch.turn().await;
-        let begun = Instant::now();
+    /// Measures the time from the first write to the third.
+    async fn measure_delay(watch: &mut PacedWatch) -> Duration {
+        watch.ready().await;
+        let start = Instant::now();
         for _ in 0..3 {
-            watch.turn().await;
-            watch.write();
+            watch.ready().await;
+            watch.record_write();
         }
-        begun.elapsed()
+        start.elapsed()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_many_waits_and_who_has_few_does_not() {
+    async fn paces_only_clients_with_many_watches() {
         let watches = Arc::new(LongRunning::default());
-        let open = |holder| PacedWatch::new(watches.open(holder, OPEN_WATCHES, "").unwrap());
-        let mut many = Vec::from([[1, 1]; 998].map(open));
-        for watch in &mut [[1, 2], [2, 1]].map(open) {
-            assert_eq!([waits(&mut many[0]).await, waits(watch).await], [Duration::from_millis(100), Duration::ZERO]);
+        let open_watch = |client_id| PacedWatch::new(watches.open(client_id, MAX_OPEN_WATCHES, "").unwrap());
+        let mut many = Vec::from([[1, 1]; 998].map(open_watch));
+        for watch in &mut [[1, 2], [2, 1]].map(open_watch) {
+            assert_eq!([measure_delay(&mut many[0]).await, measure_delay(watch).await], [Duration::from_millis(100), Duration::ZERO]);
         }
         many.truncate(1);
-        assert_eq!(waits(&mut many[0]).await, Duration::ZERO);
+        assert_eq!(measure_delay(&mut many[0]).await, Duration::ZERO);
     }
 }

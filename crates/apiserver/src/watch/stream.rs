@@ -13,10 +13,10 @@ use tokio::time::{Interval, MissedTickBehavior, Sleep};
 use super::{events::EventWriter, pacing::PacedWatch};
 use crate::{
     codec::chunks::CHUNK_BYTES,
-    error::{self, Outcome},
-    flow_control::seats::{Flow, SEAT_PATIENCE},
+    error::{self, ApiResult},
+    flow_control::seats::{Flow, SEAT_TIMEOUT},
     offload::{self, LARGE_BYTES},
-    request::shutdown::{Stop, stopped},
+    request::shutdown::{ShutdownSignal, stopped},
 };
 
 /// How often a watch that asked for bookmarks gets one.
@@ -31,29 +31,30 @@ pub(crate) struct StreamOptions {
     pub(crate) catch_up_queue: Option<(Seats, Flow)>,
     /// `None` for in-process clients.
     pub(crate) pacing: Option<PacedWatch>,
-    pub(crate) stop: Option<Stop>,
+    pub(crate) stop: Option<ShutdownSignal>,
 }
 
 /// One running watch.
 pub(crate) struct Events {
     pending: VecDeque<Bytes>,
-    /// None once the stream is over.
+    /// `None` once the stream has ended.
     changes: Option<Watch>,
-    /// Of the keys that are watched.
+    /// The key prefix being watched.
     prefix: String,
-    /// What the store said when it would not wait for this watch any longer; only until that is dealt with.
-    left_behind: Option<Status>,
+    /// Set when the store dropped this watch for lagging. Sent to the client if resuming fails.
+    lag_error: Option<Status>,
     writer: EventWriter,
-    /// Newest revision that was sent or looked at.
-    seen: Revision,
-    /// Changes up to this revision had happened when it began. Nobody else is about to need them, so they are decoded for it alone.
-    past_until: Revision,
-    turns: Option<(Seats, Flow)>,
+    /// The newest revision that was sent or filtered out.
+    last_revision: Revision,
+    /// Changes up to this revision predate the watch. Other watches are unlikely to need them, so
+    /// their decoding is not shared.
+    history_end: Revision,
+    catch_up_queue: Option<(Seats, Flow)>,
     deadline: Pin<Box<Sleep>>,
     bookmarks: Option<Interval>,
-    /// None for who reads in this process.
-    member: Option<PacedWatch>,
-    stop: Option<Stop>,
+    /// `None` for in-process clients.
+    pacing: Option<PacedWatch>,
+    stop: Option<ShutdownSignal>,
 }
 
 impl Events {
@@ -65,7 +66,7 @@ impl Events {
         after: Revision,
         initial: VecDeque<Bytes>,
         options: StreamOptions,
-    ) -> Outcome<Self> {
+    ) -> ApiResult<Self> {
         // For a future revision, watch from now and skip the changes up to it.
         let current = writer.store().revision().await?;
         let (changes, pending) = match writer.store().watch(&prefix, after.min(current)).await {
@@ -80,25 +81,25 @@ impl Events {
             pending,
             changes,
             prefix,
-            left_behind: None,
+            lag_error: None,
             writer,
-            seen: after,
-            past_until: current,
-            turns: options.catch_up_queue,
+            last_revision: after,
+            history_end: current,
+            catch_up_queue: options.catch_up_queue,
             deadline: Box::pin(tokio::time::sleep(options.timeout)),
             bookmarks: options.bookmarks.then_some(bookmarks),
-            member: options.pacing,
+            pacing: options.pacing,
             stop: options.stop,
         })
     }
 
-    /// The next chunk; None ends the response cleanly.
+    /// Returns the next chunk, or `None` to end the response cleanly.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.pending.pop_front() {
                 return Some(chunk);
             }
-            if let Some(status) = self.left_behind.take() {
+            if let Some(status) = self.lag_error.take() {
                 self.resume(&status).await;
                 continue;
             }
@@ -106,84 +107,92 @@ impl Events {
             tokio::select! {
                 biased;
                 () = stopped(&mut self.stop) => return None,
-                // Before the changes: who reads more slowly than they come never runs out of them.
+                // Poll the deadline first, or a slow reader with a permanent backlog would never
+                // time out.
                 () = &mut self.deadline => {
-                    // Who has not read for long gets nothing of that time: his rights were looked at only when the watch began.
+                    // Send nothing to a client that reads long after the deadline: it was
+                    // authorized only when the watch started.
                     if self.deadline.deadline().elapsed() < BOOKMARK_INTERVAL {
                         if self.bookmarks.is_some() {
                             self.bookmark().await;
                         }
                         self.catch_up();
                     }
-                    (self.changes, self.left_behind) = (None, None);
+                    (self.changes, self.lag_error) = (None, None);
                 }
-                batch = next_batch(&self.member, changes) => match batch {
+                batch = next_batch(&self.pacing, changes) => match batch {
                     None => return None,
-                    Some(batch) => self.take_in_turn(batch).await,
+                    Some(batch) => self.enqueue_with_seat(batch).await,
                 },
                 () = tick(&mut self.bookmarks) => self.bookmark().await,
             }
         }
     }
 
-    /// Goes on from the store's history, if that reaches back so far: a client that was busy for a while need not list again.
-    async fn resume(&mut self, otherwise: &Status) {
-        self.past_until = self.writer.store().revision().await.unwrap_or(self.past_until);
-        match self.writer.store().watch(&self.prefix, self.seen).await {
+    /// Resumes from the store's history unless it was compacted, so that a briefly stalled client
+    /// does not have to relist.
+    async fn resume(&mut self, fallback_error: &Status) {
+        self.history_end = self.writer.store().revision().await.unwrap_or(self.history_end);
+        match self.writer.store().watch(&self.prefix, self.last_revision).await {
             Ok(changes) => self.changes = Some(changes),
-            Err(_) => self.pending.push_back(self.writer.error(otherwise)),
+            Err(_) => self.pending.push_back(self.writer.error(fallback_error)),
         }
     }
 
-    /// Sends what has happened up to now, then a bookmark for that revision: the store hands a change to its watchers before it shows the
-    /// revision to readers, so nothing up to `now` is still on its way.
+    /// Queues all available changes, then a bookmark for the current revision.
+    ///
+    /// The store delivers a change to watchers before readers can see its revision, so no change up
+    /// to `now` is still in flight.
     async fn bookmark(&mut self) {
-        let now = self.writer.store().revision().await.unwrap_or(self.seen);
+        let now = self.writer.store().revision().await.unwrap_or(self.last_revision);
         self.catch_up();
         let Some(changes) = &self.changes else { return };
-        // Who still reads the past is not that far.
+        // A watch that is still replaying history has not reached `now`.
         if changes.is_live() {
-            self.seen = self.seen.max(now);
+            self.last_revision = self.last_revision.max(now);
         }
-        self.pending.push_back(self.writer.bookmark(self.seen, false).into());
+        self.pending.push_back(self.writer.bookmark(self.last_revision, false).into());
     }
 
-    /// All that has come by now. The past may be long: it is read as fast as the client takes it.
+    /// Queues all available live changes. History can be long, so it is only read on demand.
     fn catch_up(&mut self) {
         while let Some(Ok(batch)) = self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv) {
-            self.take_all(batch);
+            self.enqueue(batch);
         }
     }
 
-    /// Much of the past is worked on with a seat, which is not kept while the client reads.
-    async fn take_in_turn(&mut self, batch: Batch) {
-        // An informer of this process has more work with these bytes than we, and renews its watch every few minutes. Each time a worker
-        // would change its thread, and the old one keep its pages.
-        let Some((seats, flow)) = &self.turns else { return self.take_all(batch) };
-        let past = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.past_until);
-        let bytes = past.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
-        // Rather without one than never: a seat that is handed to a watch which its connection does not poll stays taken.
-        let _seat = if bytes >= LARGE_BYTES { tokio::time::timeout(SEAT_PATIENCE, seats.take(flow)).await.ok() } else { None };
-        offload::compute(bytes, || self.take_all(batch));
+    /// Queues a batch, holding a seat if it contains a lot of history. The seat is released before
+    /// the client reads.
+    async fn enqueue_with_seat(&mut self, batch: Batch) {
+        // Do not offload for in-process informers. They spend more time on these bytes than the
+        // server does, and each watch renewal would move a worker to a new thread while the old one
+        // keeps its pages.
+        let Some((seats, flow)) = &self.catch_up_queue else { return self.enqueue(batch) };
+        let history = batch.iter().flat_map(|changes| changes.iter()).take_while(|change| change.revision <= self.history_end);
+        let bytes = history.filter_map(|change| change.entry.as_ref().or(change.previous.as_ref())).map(|entry| entry.value.len()).sum();
+        // Proceed without a seat after the timeout: a seat granted to a watch whose connection has
+        // stopped polling is never released.
+        let _seat = if bytes >= LARGE_BYTES { tokio::time::timeout(SEAT_TIMEOUT, seats.acquire(flow)).await.ok() } else { None };
+        offload::compute(bytes, || self.enqueue(batch));
     }
 
-    /// A batch, and on a socket what else has come by now: few large chunks cost less than many small ones. Who reads in this process gets
-    /// the bytes that all share.
-    fn take_all(&mut self, first: Batch) {
-        let mut lines = self.take(first);
-        if self.member.is_none() {
+    /// Queues a batch. For network clients, coalesces it with other available batches, because
+    /// large chunks are cheaper. In-process clients get the shared buffers without a copy.
+    fn enqueue(&mut self, first: Batch) {
+        let mut lines = self.encode_batch(first);
+        if self.pacing.is_none() {
             return self.pending.extend(lines);
         }
         let mut drained = false;
         while !drained && lines.iter().map(Bytes::len).sum::<usize>() < CHUNK_BYTES {
             match self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv) {
-                Some(Ok(batch)) => lines.extend(self.take(batch)),
+                Some(Ok(batch)) => lines.extend(self.encode_batch(batch)),
                 _ => drained = true,
             }
         }
-        if let Some(member) = self.member.as_mut().filter(|_| drained && !lines.is_empty()) {
-            // Who has more waiting goes on at once.
-            member.write();
+        if let Some(pacing) = self.pacing.as_mut().filter(|_| drained && !lines.is_empty()) {
+            // Pace only watches that have no backlog.
+            pacing.record_write();
         }
         match lines.len() {
             0 => {}
@@ -192,32 +201,34 @@ impl Events {
         }
     }
 
-    /// Changes, or the store's last word: after that nothing may be bookmarked, because nobody knows what is missing.
-    fn take(&mut self, batch: Batch) -> Vec<Bytes> {
+    /// Encodes a batch. A store error closes the subscription, so that no bookmark can skip over
+    /// lost changes.
+    fn encode_batch(&mut self, batch: Batch) -> Vec<Bytes> {
         let status = match batch {
-            Ok(changes) => return self.lines(&changes),
+            Ok(changes) => return self.encode_changes(&changes),
             Err(StoreError::Compacted { requested, oldest }) => error::too_old(requested, oldest),
             Err(other) => Status::internal(other.to_string()),
         };
-        // An informer of this process that is so far behind does better to list. History itself has the last word.
+        // Resume only live network watches. A lagging in-process informer is better off relisting,
+        // and an error during history replay is final.
         let was_live = self.changes.take().is_some_and(|changes| changes.is_live());
-        if status.code == 410 && was_live && self.member.is_some() {
-            self.left_behind = Some(status);
+        if status.code == 410 && was_live && self.pacing.is_some() {
+            self.lag_error = Some(status);
             return Vec::new();
         }
         vec![self.writer.error(&status)]
     }
 
-    fn lines(&mut self, batch: &[Change]) -> Vec<Bytes> {
+    fn encode_changes(&mut self, batch: &[Change]) -> Vec<Bytes> {
         let mut lines = Vec::new();
         // Several changes may share a revision; a batch never splits a transaction.
-        let before = self.seen;
+        let before = self.last_revision;
         for change in batch {
             if change.revision <= before {
                 continue;
             }
-            self.seen = change.revision;
-            match self.writer.change(change) {
+            self.last_revision = change.revision;
+            match self.writer.encode_change(change) {
                 Ok(line) if line.is_empty() => {}
                 Ok(line) => lines.push(line),
                 Err(status) => {
@@ -231,10 +242,10 @@ impl Events {
     }
 }
 
-/// None when the watch is over. Dropping the future loses nothing.
-async fn next_batch(member: &Option<PacedWatch>, changes: &mut Watch) -> Option<Batch> {
-    if let Some(member) = member {
-        member.turn().await;
+/// Returns the next batch, or `None` when the watch has ended. Cancel-safe.
+async fn next_batch(pacing: &Option<PacedWatch>, changes: &mut Watch) -> Option<Batch> {
+    if let Some(pacing) = pacing {
+        pacing.ready().await;
     }
     changes.recv().await
 }
@@ -263,7 +274,7 @@ mod tests {
         storage::{Storage, keys, list_options::ListOptions},
     };
 
-    /// A watch of ConfigMaps that has seen revision 1.
+    /// Builds a ConfigMap watch that has seen revision 1.
     fn events(storage: &Arc<Storage>, changes: Watch) -> Events {
         let kind = kinds::by_kind("v1", "ConfigMap").unwrap();
         let shape = (Representation::Object, Encoding::Json);
@@ -271,47 +282,47 @@ mod tests {
             pending: VecDeque::new(),
             changes: Some(changes),
             prefix: keys::collection(kind, None),
-            left_behind: None,
+            lag_error: None,
             writer: EventWriter::new(storage.clone(), kind, shape, Include::Metadata, ListOptions::default()),
-            seen: 1,
-            past_until: 1,
-            turns: None,
+            last_revision: 1,
+            history_end: 1,
+            catch_up_queue: None,
             deadline: Box::pin(tokio::time::sleep(BOOKMARK_INTERVAL)),
             bookmarks: None,
-            member: None,
+            pacing: None,
             stop: None,
         }
     }
 
-    async fn told(events: &mut Events) -> Option<String> {
-        events.next().await.map(|told| String::from_utf8(told.to_vec()).unwrap())
+    async fn next_text(events: &mut Events) -> Option<String> {
+        events.next().await.map(|chunk| String::from_utf8(chunk.to_vec()).unwrap())
     }
 
     #[tokio::test]
-    async fn a_bookmark_does_not_hide_that_changes_are_lost() {
+    async fn bookmark_does_not_hide_lost_changes() {
         let server = crate::tests::server().await;
         let (sender, changes) = tokio::sync::mpsc::channel(1);
         sender.send(Err(StoreError::Compacted { requested: 1, oldest: 9 })).await.unwrap();
         let mut events = events(&server.api.storage, changes.into());
         events.bookmark().await;
-        let told = told(&mut events).await.unwrap();
-        assert!(told.contains(r#""code":410"#), "{told}");
+        let event = next_text(&mut events).await.unwrap();
+        assert!(event.contains(r#""code":410"#), "{event}");
         assert!(events.next().await.is_none());
     }
 
     #[tokio::test]
-    async fn who_reads_long_after_the_end_gets_nothing() {
+    async fn sends_nothing_long_after_deadline() {
         let server = crate::tests::server().await;
         let mut events = events(&server.api.storage, server.api.storage.store.watch("/core/configmaps/", 1).await.unwrap());
         tokio::time::pause();
         tokio::time::advance(3 * BOOKMARK_INTERVAL).await;
         tokio::time::resume();
         server.post(crate::tests::CONFIGMAPS, &piecework_json::json!({"metadata": {"name": "later"}})).await.expect(201);
-        assert_eq!(told(&mut events).await, None);
+        assert_eq!(next_text(&mut events).await, None);
     }
 
     #[tokio::test]
-    async fn a_bookmark_does_not_read_the_past_for_the_client() {
+    async fn bookmark_does_not_drain_history() {
         let server = crate::tests::server().await;
         let directory = tempfile::tempdir().unwrap();
         let options = EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() };
@@ -324,10 +335,10 @@ mod tests {
         let mut events = events(&server.api.storage, store.watch("/core/configmaps/", 1).await.unwrap());
         assert!(!events.changes.as_ref().unwrap().is_live());
         events.bookmark().await;
-        assert_eq!(events.pending.len(), 1, "nothing but the bookmark");
-        let bookmark = told(&mut events).await.unwrap();
+        assert_eq!(events.pending.len(), 1, "only the bookmark should be queued");
+        let bookmark = next_text(&mut events).await.unwrap();
         assert!(bookmark.contains("BOOKMARK") && bookmark.contains(r#""resourceVersion":"1""#), "{bookmark}");
-        let first = told(&mut events).await.unwrap();
+        let first = next_text(&mut events).await.unwrap();
         assert!(first.contains("ADDED") && first.contains(r#""x":"a""#), "{first}");
     }
 }

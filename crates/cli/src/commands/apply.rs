@@ -1,6 +1,7 @@
-//! `apply`: client-side apply with the last-applied annotation and a three-way merge.
+//! The `apply` command: client-side apply with a three-way merge.
 //!
-//! In: manifests. Out: created, configured or unchanged for each. Never: overwrites what others own; forces a conflict.
+//! The last-applied annotation records which fields the manifest owns. Fields set by other clients
+//! are preserved.
 
 use super::select::{check_namespace, namespace};
 use crate::client::with_query;
@@ -8,15 +9,15 @@ use crate::discovery::{Resource, Resources};
 use crate::error::Failure;
 use crate::limits::APPLY_ATTEMPTS;
 use crate::options::{ApplyOptions, Scope};
-use crate::output::{Format, json, without_owners, yaml};
+use crate::output::{Format, json, without_managed_fields, yaml};
 use crate::three_way_merge::{LAST_APPLIED, last_applied_text, patch};
 use crate::{Context, manifest};
 use serde_json::Value;
 
-/// The field manager that kubectl uses for the same thing.
-const MANAGER: &str = "kubectl-client-side-apply";
+/// The field manager of kubectl's client-side apply.
+const FIELD_MANAGER: &str = "kubectl-client-side-apply";
 
-/// What became of an object.
+/// The result of applying one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Created,
@@ -25,7 +26,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Created => "created",
             Self::Configured => "configured",
@@ -34,10 +35,16 @@ impl Outcome {
     }
 }
 
+/// Applies all manifests and prints one result per object.
+///
+/// # Errors
+///
+/// Fails if the options or manifests are invalid. Per-object failures are returned together at the
+/// end.
 pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failure> {
     let format = Format::parse(options.output.as_deref())?;
     if !matches!(format, Format::Table { wide: false } | Format::Name | Format::Json | Format::Yaml) {
-        return Err(Failure::usage("apply prints with -o name, json or yaml"));
+        return Err(Failure::usage("unsupported output format for `apply`; use name, json or yaml"));
     }
     let objects = manifest::read_all(&options.filenames)?;
     let resources = Resources::discover(&context.server).await?;
@@ -54,81 +61,88 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
                 let title = format!("{}/{}", resource.full_singular(), stored["metadata"]["name"].as_str().unwrap_or_default());
                 let suffix = if dry_run.is_empty() { "" } else { " (server dry run)" };
                 context.terminal.report(&match format {
-                    Format::Json => json::pretty(&without_owners(&stored)),
-                    Format::Yaml => format!("---\n{}", yaml::print(&without_owners(&stored))),
+                    Format::Json => json::pretty(&without_managed_fields(&stored)),
+                    Format::Yaml => format!("---\n{}", yaml::print(&without_managed_fields(&stored))),
                     Format::Name => format!("{title}\n"),
-                    _ => format!("{title} {}{suffix}\n", outcome.word()),
+                    _ => format!("{title} {}{suffix}\n", outcome.as_str()),
                 })?;
             }
             Err(failure) => failures.push(failure),
         }
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-/// Applies one object; also used by `run` for everything that is not a Job.
+/// Creates or patches one object and returns the stored version. `run` uses this for everything
+/// except Jobs.
+///
+/// # Errors
+///
+/// Fails if the object has no name, an unknown kind or a mismatched namespace, or if a request
+/// fails.
 pub async fn apply_one(
     context: &Context,
     resources: &Resources,
     scope: &Scope,
-    mut wanted: Value,
+    mut desired: Value,
     validation: &str,
     dry_run: &str,
 ) -> Result<(Resource, Outcome, Value), Failure> {
-    let resource = resources.of_object(&wanted)?.clone();
-    let Some(name) = wanted["metadata"]["name"].as_str().map(str::to_string) else {
-        let prefix = wanted["metadata"]["generateName"].as_str().unwrap_or_default();
+    let resource = resources.find_for_object(&desired)?.clone();
+    let Some(name) = desired["metadata"]["name"].as_str().map(str::to_string) else {
+        let prefix = desired["metadata"]["generateName"].as_str().unwrap_or_default();
         return Err(Failure::usage(format!("from {prefix}: cannot use generate name with apply")));
     };
-    let own = wanted["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
-    check_namespace(scope, own.as_deref())?;
-    let namespace = own.unwrap_or_else(|| namespace(context, scope).to_string());
+    let manifest_namespace = desired["metadata"]["namespace"].as_str().filter(|n| !n.is_empty()).map(str::to_string);
+    check_namespace(scope, manifest_namespace.as_deref())?;
+    let namespace = manifest_namespace.unwrap_or_else(|| namespace(context, scope).to_string());
     if resource.namespaced {
-        wanted["metadata"]["namespace"] = serde_json::json!(namespace);
+        desired["metadata"]["namespace"] = serde_json::json!(namespace);
     }
-    add_last_applied(&mut wanted)?;
-    // A manifest that was read from the server is a change of just that version.
-    let edited = wanted["metadata"]["resourceVersion"].as_str().filter(|version| !version.is_empty()).map(Value::from);
-    let query = [("fieldManager", MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
-    let path = resource.object(&namespace, &name);
+    add_last_applied(&mut desired)?;
+    // A resource version in the manifest is a precondition.
+    let manifest_version = desired["metadata"]["resourceVersion"].as_str().filter(|version| !version.is_empty()).map(Value::from);
+    let query = [("fieldManager", FIELD_MANAGER), ("fieldValidation", validation), ("dryRun", dry_run)];
+    let path = resource.object_path(&namespace, &name);
     for attempt in 1.. {
         let live = match context.server.get(&path).await {
             Ok(live) => live,
             Err(failure) if failure.is_not_found() => {
-                without_version(&mut wanted);
-                match context.server.post(&with_query(&resource.collection(Some(&namespace)), &query), &wanted).await {
+                remove_resource_version(&mut desired);
+                match context.server.post(&with_query(&resource.collection_path(Some(&namespace)), &query), &desired).await {
                     Ok(stored) => return Ok((resource, Outcome::Created, stored)),
-                    // Someone else was faster: now it is a change.
-                    Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && is_reason(&failure, "AlreadyExists") => continue,
+                    // Another client created it first, so retry as a patch.
+                    Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && has_reason(&failure, "AlreadyExists") => continue,
                     Err(failure) => return Err(failure),
                 }
             }
             Err(failure) => return Err(failure),
         };
         let last = last_applied(context, &resource, &name, &live)?;
-        let mut change = patch(&comparable(last), &comparable(wanted.clone()), &live);
+        let mut change = patch(&without_server_fields(last), &without_server_fields(desired.clone()), &live);
         if change.as_object().is_some_and(serde_json::Map::is_empty) {
             return Ok((resource, Outcome::Unchanged, live));
         }
-        // Lists are replaced as a whole: only on top of the very object that was read.
-        change["metadata"]["resourceVersion"] = edited.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
+        // A merge patch replaces whole lists, so it must apply to exactly the version that was
+        // read.
+        change["metadata"]["resourceVersion"] = manifest_version.as_ref().unwrap_or(&live["metadata"]["resourceVersion"]).clone();
         match context.server.merge_patch(&with_query(&path, &query), &change).await {
             Ok(stored) => {
-                let same = stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
-                let outcome = if same && dry_run.is_empty() { Outcome::Unchanged } else { Outcome::Configured };
+                let is_unchanged = stored["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
+                let outcome = if is_unchanged && dry_run.is_empty() { Outcome::Unchanged } else { Outcome::Configured };
                 return Ok((resource, outcome, stored));
             }
-            Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && edited.is_none() => {}
+            Err(failure) if failure.code() == 409 && attempt < APPLY_ATTEMPTS && manifest_version.is_none() => {}
             Err(failure) => return Err(failure),
         }
     }
-    Err(Failure::usage(format!("{}/{name} is changed all the time by someone else; try again", resource.full_singular())))
+    Err(Failure::usage(format!("failed to apply {}/{name}: too many conflicting updates; try again", resource.full_singular())))
 }
 
-/// Puts into the manifest what the next `apply` compares with: the manifest itself.
-fn add_last_applied(wanted: &mut Value) -> Result<(), Failure> {
-    let text = last_applied_text(wanted);
-    let metadata = &mut wanted["metadata"];
+/// Records the manifest in its own last-applied annotation.
+fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
+    let text = last_applied_text(desired);
+    let metadata = &mut desired["metadata"];
     if !(metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
         return Err(Failure::usage(format!("{}: metadata.annotations must be a map of `name: value`", metadata["name"])));
     }
@@ -136,7 +150,8 @@ fn add_last_applied(wanted: &mut Value) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The manifest that was applied last; nothing for an object that was made in another way.
+/// Returns the last applied manifest. Warns and returns an empty object if the annotation is
+/// missing.
 fn last_applied(context: &Context, resource: &Resource, name: &str, live: &Value) -> Result<Value, Failure> {
     let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else {
         context.terminal.error(&format!(
@@ -147,22 +162,22 @@ fn last_applied(context: &Context, resource: &Resource, name: &str, live: &Value
     };
     serde_json::from_str(text)
         .map(Value::Object)
-        .map_err(|e| Failure::usage(format!("{}/{name}: the annotation {LAST_APPLIED} is no JSON object: {e}", resource.full_singular())))
+        .map_err(|e| Failure::usage(format!("{}/{name}: the {LAST_APPLIED} annotation is not a JSON object: {e}", resource.full_singular())))
 }
 
-/// What `get -o yaml` has written is created as something new, as kubectl does.
-pub fn without_version(object: &mut Value) {
+/// Removes the resource version so that `get -o yaml` output can be created again, as kubectl does.
+pub fn remove_resource_version(object: &mut Value) {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("resourceVersion");
     }
 }
 
-fn is_reason(failure: &Failure, reason: &str) -> bool {
+fn has_reason(failure: &Failure, reason: &str) -> bool {
     matches!(failure, Failure::Status(status) if status["reason"] == reason)
 }
 
-/// A manifest without what only the server may say, so that re-applying `get -o yaml` output is no conflict with itself.
-fn comparable(mut object: Value) -> Value {
+/// Strips server-managed fields so that reapplying `get -o yaml` output does not conflict.
+fn without_server_fields(mut object: Value) -> Value {
     if let Some(metadata) = object["metadata"].as_object_mut() {
         for field in ["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink"] {
             metadata.remove(field);

@@ -1,8 +1,7 @@
-//! `delete`: objects by name, manifest or label, with a choice for their dependents; returns when they are gone.
-//!
-//! In: a selection. Out: one line per object. Never: waits by asking again and again: it watches.
+//! The `delete` command: deletes objects by name, manifest or label, and watches until they are
+//! gone.
 
-use super::select::{Selected, Selection, select};
+use super::select::{SelectedObject, Selection, select};
 use crate::Context;
 use crate::discovery::Resources;
 use crate::error::Failure;
@@ -12,6 +11,12 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 use std::{pin::pin, time::Duration};
 
+/// Deletes the selected objects and prints one line for each.
+///
+/// # Errors
+///
+/// Fails if the options or the selection are invalid. Failed deletions and timeouts are returned
+/// together at the end.
 pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Failure> {
     let body = delete_options(&options)?;
     let resources = Resources::discover(&context.server).await?;
@@ -24,9 +29,9 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     };
     let selected = select(context, &resources, &options.scope, selection).await?;
     if matches!(options.cascade.as_str(), "true" | "false") {
-        let instead = if options.cascade == "true" { "background" } else { "orphan" };
+        let replacement = if options.cascade == "true" { "background" } else { "orphan" };
         context.terminal.error(&format!(
-            "warning: --cascade={} is deprecated (boolean value) and can be replaced with --cascade={instead}.",
+            "warning: --cascade={} is deprecated (boolean value) and can be replaced with --cascade={replacement}.",
             options.cascade
         ));
     }
@@ -43,32 +48,32 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     let mut pending = Vec::new();
     for object in selected {
         match context.server.delete(&object.path(), &body).await {
-            Ok(answer) => {
-                let forced = if options.force && options.grace_period == 0 { "force deleted" } else { "deleted" };
+            Ok(response) => {
+                let verb = if options.force && options.grace_period == 0 { "force deleted" } else { "deleted" };
                 context.terminal.report(&match options.output.as_deref() {
-                    Some(_) => format!("{}\n", object.title()),
-                    None => format!("{} \"{}\" {forced}\n", object.resource.full_singular(), object.name),
+                    Some(_) => format!("{}\n", object.qualified_name()),
+                    None => format!("{} \"{}\" {verb}\n", object.resource.full_singular(), object.name),
                 })?;
-                let uid = answer["details"]["uid"].as_str().or(answer["metadata"]["uid"].as_str()).unwrap_or_default().to_string();
+                let uid = response["details"]["uid"].as_str().or(response["metadata"]["uid"].as_str()).unwrap_or_default().to_string();
                 pending.push((object, uid));
             }
-            // From a manifest, a selector or --all: gone already is as good as deleted only when asked for.
+            // A missing object is an error only if it was selected by name or manifest.
             Err(failure) if failure.is_not_found() && (options.ignore_not_found || options.all || options.selector.is_some()) => {}
             Err(failure) => failures.push(failure),
         }
     }
     if options.wait {
-        let limit = if options.timeout.is_zero() { None } else { Some(options.timeout) };
+        let timeout = if options.timeout.is_zero() { None } else { Some(options.timeout) };
         for (object, uid) in &pending {
-            if let Err(failure) = gone(context, object, uid, limit).await {
+            if let Err(failure) = wait_for_deletion(context, object, uid, timeout).await {
                 failures.push(failure);
             }
         }
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-/// The body of the DELETE (spec/api.md 4.5).
+/// Builds the `DeleteOptions` body (spec/api.md 4.5).
 fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
     let policy = match options.cascade.as_str() {
         "background" | "true" => "Background",
@@ -78,7 +83,7 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
     let mut body = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
     let grace = if options.now { 1 } else { options.grace_period };
     if grace == 0 && !options.force {
-        // As kubectl: without --force zero means as soon as the node has confirmed.
+        // As in kubectl, a zero grace period without `--force` still waits for the node to confirm.
         body["gracePeriodSeconds"] = json!(1);
     } else if grace >= 0 {
         body["gracePeriodSeconds"] = json!(grace);
@@ -92,29 +97,33 @@ fn delete_options(options: &DeleteOptions) -> Result<Value, Failure> {
     Ok(body)
 }
 
-/// Resolves when the object with this uid is no longer there.
-pub async fn gone(context: &Context, object: &Selected, uid: &str, limit: Option<Duration>) -> Result<(), Failure> {
+/// Waits until the object with this UID no longer exists. An empty `uid` matches by name only.
+///
+/// # Errors
+///
+/// Fails if the watch fails or `timeout` expires.
+pub async fn wait_for_deletion(context: &Context, object: &SelectedObject, uid: &str, timeout: Option<Duration>) -> Result<(), Failure> {
     let waiting = async {
-        let mut changes = pin!(follow(&context.server, &object.narrowed()));
-        let is_it = |item: &Value| item["metadata"]["name"] == *object.name && (uid.is_empty() || item["metadata"]["uid"] == *uid);
+        let mut changes = pin!(follow(&context.server, &object.watch_path()));
+        let is_target = |item: &Value| item["metadata"]["name"] == *object.name && (uid.is_empty() || item["metadata"]["uid"] == *uid);
         while let Some(change) = changes.next().await {
-            let over = match change? {
-                Change::Listed(items) => !items.iter().any(is_it),
-                Change::Deleted(item) => is_it(&item),
-                // The same name with another uid: it was deleted and made anew.
-                Change::Changed(item) => item["metadata"]["name"] == *object.name && !is_it(&item),
+            let is_deleted = match change? {
+                Change::Listed(items) => !items.iter().any(is_target),
+                Change::Deleted(item) => is_target(&item),
+                // A different UID means that the object was deleted and recreated.
+                Change::Changed(item) => item["metadata"]["name"] == *object.name && !is_target(&item),
             };
-            if over {
+            if is_deleted {
                 return Ok(());
             }
         }
         Ok(())
     };
-    match limit {
+    match timeout {
         None => waiting.await,
-        Some(limit) => match tokio::time::timeout(limit, waiting).await {
+        Some(timeout) => match tokio::time::timeout(timeout, waiting).await {
             Ok(result) => result,
-            Err(_) => Err(Failure::usage(format!("timed out waiting for the deletion of {}", object.title()))),
+            Err(_) => Err(Failure::usage(format!("timed out waiting for the deletion of {}", object.qualified_name()))),
         },
     }
 }

@@ -1,37 +1,41 @@
-//! `get`: Tables as the server makes them, or whole objects; with `-w` every change after that.
-//!
-//! In: types, names, selectors. Out: printed lists. Never: computes a cell.
+//! The `get` command: prints server-side Tables or full objects, and optionally watches for
+//! changes.
 
 use super::select::namespace;
 use crate::client::{Event, JSON, TABLE, with_query};
 use crate::discovery::{Resource, Resources};
 use crate::error::Failure;
-use crate::limits::{LIST_PAGE, RECONNECT_PAUSE, WATCH_SILENCE};
+use crate::limits::{LIST_PAGE_SIZE, RECONNECT_DELAY, WATCH_IDLE_TIMEOUT};
 use crate::options::GetOptions;
 use crate::output::table::{Style, Table, from_objects};
-use crate::output::{Format, json, without_owners, yaml};
+use crate::output::{Format, json, without_managed_fields, yaml};
 use crate::{Context, target, watcher};
 use futures::StreamExt;
 use serde_json::Value;
 
-/// One resource and the names wanted of it.
-struct Wanted<'a> {
+/// A resource type and the names to fetch. An empty list means all objects.
+struct ResourceQuery<'a> {
     resource: &'a Resource,
     names: Vec<String>,
 }
 
-/// What was shown before a watch.
-struct Since {
+/// The resource version that was printed before the watch starts.
+struct WatchStart {
     version: String,
-    /// Otherwise that of one object.
-    of_list: bool,
+    /// `false` if `version` belongs to a single object.
+    is_list_version: bool,
 }
 
+/// Prints the requested objects.
+///
+/// # Errors
+///
+/// Fails if the options are invalid, a named object is missing or a request fails.
 pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
     let format = Format::parse(options.output.as_deref())?;
     let targets = target::parse(&options.targets)?;
     let resources = Resources::discover(&context.server).await?;
-    let mut wanted = Vec::new();
+    let mut queries = Vec::new();
     for target in &targets {
         for resource in resources.find_all(&target.kind)? {
             if options.all_namespaces && resource.namespaced && !target.names.is_empty() {
@@ -40,22 +44,22 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
             if !target.names.is_empty() && (options.selector.is_some() || options.field_selector.is_some()) {
                 return Err(Failure::usage("selectors and names cannot be combined"));
             }
-            wanted.push(Wanted { resource, names: target.names.clone() });
+            queries.push(ResourceQuery { resource, names: target.names.clone() });
         }
     }
-    if options.watch && (wanted.len() != 1 || wanted[0].names.len() > 1) {
-        return Err(Failure::usage("--watch follows one resource type, or one object of it"));
+    if options.watch && (queries.len() != 1 || queries[0].names.len() > 1) {
+        return Err(Failure::usage("--watch requires a single resource type and at most one name"));
     }
     match &format {
-        Format::Table { wide } => tables(context, &options, &wanted, *wide).await,
-        format => objects(context, &options, &wanted, format).await,
+        Format::Table { wide } => print_tables(context, &options, &queries, *wide).await,
+        format => print_objects(context, &options, &queries, format).await,
     }
 }
 
-fn collection(context: &Context, options: &GetOptions, resource: &Resource) -> String {
+fn collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
     let namespace = if options.all_namespaces { None } else { Some(namespace(context, &options.scope)) };
     with_query(
-        &resource.collection(namespace),
+        &resource.collection_path(namespace),
         &[
             ("labelSelector", options.selector.as_deref().unwrap_or_default()),
             ("fieldSelector", options.field_selector.as_deref().unwrap_or_default()),
@@ -63,54 +67,55 @@ fn collection(context: &Context, options: &GetOptions, resource: &Resource) -> S
     )
 }
 
-/// Where changes are watched: of the one object that was named, or of all that were listed.
-fn watched(context: &Context, options: &GetOptions, Wanted { resource, names }: &Wanted<'_>) -> String {
-    let Some(name) = names.first() else { return collection(context, options, resource) };
-    let all = resource.collection(Some(namespace(context, &options.scope)));
+/// Returns the collection path to watch, filtered by name if one was given.
+fn watch_path(context: &Context, options: &GetOptions, ResourceQuery { resource, names }: &ResourceQuery<'_>) -> String {
+    let Some(name) = names.first() else { return collection_path(context, options, resource) };
+    let all = resource.collection_path(Some(namespace(context, &options.scope)));
     with_query(&all, &[("fieldSelector", &format!("metadata.name={name}"))])
 }
 
-fn tolerated(options: &GetOptions, failure: &Failure) -> bool {
+fn is_ignored(options: &GetOptions, failure: &Failure) -> bool {
     options.ignore_not_found && failure.is_not_found()
 }
 
-/// A type that the user may not list does not hide the others.
-fn unless_forbidden<T>(listed: Result<T, Failure>, failures: &mut Vec<Failure>) -> Result<Option<T>, Failure> {
-    match listed {
+/// Records a 403 in `failures` instead of returning it, so that other resource types are still
+/// printed.
+fn defer_forbidden<T>(result: Result<T, Failure>, failures: &mut Vec<Failure>) -> Result<Option<T>, Failure> {
+    match result {
         Err(failure) if failure.code() == 403 => {
             failures.push(failure);
             Ok(None)
         }
-        listed => listed.map(Some),
+        result => result.map(Some),
     }
 }
 
-async fn tables(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>], wide: bool) -> Result<(), Failure> {
+async fn print_tables(context: &Context, options: &GetOptions, queries: &[ResourceQuery<'_>], wide: bool) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut printed = false;
-    for one in wanted {
-        let resource = one.resource;
+    for query in queries {
+        let resource = query.resource;
         let style = Style {
             wide,
             namespaces: options.all_namespaces && resource.namespaced,
-            name_prefix: (wanted.len() > 1).then(|| resource.full_singular()),
+            name_prefix: (queries.len() > 1).then(|| resource.full_singular()),
             no_headers: options.no_headers,
             labels: options.show_labels,
         };
         let mut table = Table::default();
         let mut version = String::new();
-        let mut rows = false;
-        for answer in answers(context, options, one, &mut failures).await? {
-            if let Some(found) = answer["metadata"]["resourceVersion"].as_str() {
+        let mut has_rows = false;
+        for response in fetch_tables(context, options, query, &mut failures).await? {
+            if let Some(found) = response["metadata"]["resourceVersion"].as_str() {
                 version = found.to_string();
             }
-            let answer = as_table(answer, context);
-            if answer["rows"].as_array().is_some_and(|r| !r.is_empty()) {
-                table.add(&answer, &style);
-                rows = true;
+            let response = as_table(response, context);
+            if response["rows"].as_array().is_some_and(|r| !r.is_empty()) {
+                table.add(&response, &style);
+                has_rows = true;
             }
         }
-        if rows {
+        if has_rows {
             if printed {
                 context.terminal.line("")?;
             }
@@ -118,65 +123,65 @@ async fn tables(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>], 
             printed = true;
         }
         if options.watch && failures.is_empty() {
-            return watch_table(context, &watched(context, options, one), Since { version, of_list: one.names.is_empty() }, table, &style)
+            return watch_table(context, &watch_path(context, options, query), WatchStart { version, is_list_version: query.names.is_empty() }, table, &style)
                 .await;
         }
     }
-    if !printed && failures.is_empty() && !(options.ignore_not_found && wanted.iter().any(|w| !w.names.is_empty())) {
-        let everywhere = options.all_namespaces || wanted.iter().all(|w| !w.resource.namespaced);
-        context.terminal.error(&if everywhere {
+    if !printed && failures.is_empty() && !(options.ignore_not_found && queries.iter().any(|w| !w.names.is_empty())) {
+        let cluster_wide = options.all_namespaces || queries.iter().all(|w| !w.resource.namespaced);
+        context.terminal.error(&if cluster_wide {
             "No resources found".to_string()
         } else {
             format!("No resources found in {} namespace.", namespace(context, &options.scope))
         });
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-/// The pages of a list, or an answer for each name; an object that cannot be read becomes a failure, and the others are shown.
-async fn answers(
+/// Fetches one Table per name, or all pages of the list. Per-object errors are added to `failures`.
+async fn fetch_tables(
     context: &Context,
     options: &GetOptions,
-    Wanted { resource, names }: &Wanted<'_>,
+    ResourceQuery { resource, names }: &ResourceQuery<'_>,
     failures: &mut Vec<Failure>,
 ) -> Result<Vec<Value>, Failure> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for name in names {
-        match context.server.get_as(&resource.object(namespace(context, &options.scope), name), TABLE).await {
-            Ok(answer) => answers.push(answer),
-            Err(failure) if tolerated(options, &failure) => {}
+        match context.server.get_as(&resource.object_path(namespace(context, &options.scope), name), TABLE).await {
+            Ok(response) => responses.push(response),
+            Err(failure) if is_ignored(options, &failure) => {}
             Err(failure) => failures.push(failure),
         }
     }
     if !names.is_empty() {
-        return Ok(answers);
+        return Ok(responses);
     }
-    let path = collection(context, options, resource);
-    let mut next = String::new();
+    let path = collection_path(context, options, resource);
+    let mut continue_token = String::new();
     loop {
-        let page = with_query(&path, &[("limit", &LIST_PAGE.to_string()), ("continue", &next)]);
-        let Some(answer) = unless_forbidden(context.server.get_as(&page, TABLE).await, failures)? else { return Ok(answers) };
-        next = answer["metadata"]["continue"].as_str().unwrap_or_default().to_string();
-        answers.push(answer);
-        if next.is_empty() {
-            return Ok(answers);
+        let page = with_query(&path, &[("limit", &LIST_PAGE_SIZE.to_string()), ("continue", &continue_token)]);
+        let Some(response) = defer_forbidden(context.server.get_as(&page, TABLE).await, failures)? else { return Ok(responses) };
+        continue_token = response["metadata"]["continue"].as_str().unwrap_or_default().to_string();
+        responses.push(response);
+        if continue_token.is_empty() {
+            return Ok(responses);
         }
     }
 }
 
-/// The answer as a Table, whatever the server made of the Accept header.
-fn as_table(answer: Value, context: &Context) -> Value {
-    if answer["kind"] == "Table" {
-        return answer;
+/// Converts the response to a Table if the server ignored the `Accept` header.
+fn as_table(response: Value, context: &Context) -> Value {
+    if response["kind"] == "Table" {
+        return response;
     }
     let now = context.clock.now();
-    match answer["items"].as_array() {
+    match response["items"].as_array() {
         Some(items) => from_objects(items, now),
-        None => from_objects(std::slice::from_ref(&answer), now),
+        None => from_objects(std::slice::from_ref(&response), now),
     }
 }
 
-async fn watch_table(context: &Context, path: &str, since: Since, mut table: Table, style: &Style) -> Result<(), Failure> {
+async fn watch_table(context: &Context, path: &str, since: WatchStart, mut table: Table, style: &Style) -> Result<(), Failure> {
     watch(context, path, since, TABLE, async |object| {
         table.add(&as_table(object, context), style);
         context.terminal.write(table.print().as_bytes())
@@ -184,24 +189,25 @@ async fn watch_table(context: &Context, path: &str, since: Since, mut table: Tab
     .await
 }
 
-/// Hands over every change until the watch fails for good or the output is closed.
+/// Calls `show` for every change until the watch fails or the output is closed.
 async fn watch(
     context: &Context,
     path: &str,
-    since: Since,
+    since: WatchStart,
     accept: &str,
     mut show: impl AsyncFnMut(Value) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let shown = since.version;
-    // The version of an object may be older than all history. Without one a watch begins with the object as it is.
-    let mut version = if since.of_list { shown.clone() } else { String::new() };
+    let printed_version = since.version;
+    // A single object's version may already be compacted. A watch without a version starts from the
+    // current state.
+    let mut version = if since.is_list_version { printed_version.clone() } else { String::new() };
     loop {
         let path = with_query(path, &[("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", &version)]);
         let mut events = context.server.watch(&path, accept).await?;
-        let mut fruitful = false;
-        // Silence is taken for the end: a server whose machine is gone closes nothing.
-        while let Ok(Some(event)) = tokio::time::timeout(WATCH_SILENCE, events.next()).await {
-            fruitful = true;
+        let mut received_event = false;
+        // Reconnect after a long silence, because a dead host never closes the connection.
+        while let Ok(Some(event)) = tokio::time::timeout(WATCH_IDLE_TIMEOUT, events.next()).await {
+            received_event = true;
             let event = event?;
             let is_change = !matches!(event, Event::Bookmark(_));
             let (Event::Added(object) | Event::Modified(object) | Event::Deleted(object) | Event::Bookmark(object)) = event;
@@ -210,43 +216,43 @@ async fn watch(
             if let Some(newest) = newest {
                 version = newest.to_string();
             }
-            if is_change && version != shown {
+            if is_change && version != printed_version {
                 show(object).await?;
             }
         }
-        if !fruitful {
-            tokio::time::sleep(RECONNECT_PAUSE).await;
+        if !received_event {
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 }
 
-async fn objects(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>], format: &Format) -> Result<(), Failure> {
+async fn print_objects(context: &Context, options: &GetOptions, queries: &[ResourceQuery<'_>], format: &Format) -> Result<(), Failure> {
     let mut failures = Vec::new();
     let mut found: Vec<(&Resource, Value)> = Vec::new();
     let mut version = String::new();
-    for Wanted { resource, names } in wanted {
+    for ResourceQuery { resource, names } in queries {
         if names.is_empty() {
-            let listed = watcher::list(&context.server, &collection(context, options, resource)).await;
-            let Some((items, at)) = unless_forbidden(listed, &mut failures)? else { continue };
-            version = at;
-            found.extend(items.into_iter().map(|item| (*resource, watcher::typed(item, &resource.api_version(), &resource.kind))));
+            let result = watcher::list(&context.server, &collection_path(context, options, resource)).await;
+            let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else { continue };
+            version = list_version;
+            found.extend(items.into_iter().map(|item| (*resource, watcher::with_type_meta(item, &resource.api_version(), &resource.kind))));
             continue;
         }
         for name in names {
-            match context.server.get(&resource.object(namespace(context, &options.scope), name)).await {
+            match context.server.get(&resource.object_path(namespace(context, &options.scope), name)).await {
                 Ok(object) => {
                     version = object["metadata"]["resourceVersion"].as_str().unwrap_or_default().to_string();
                     found.push((resource, object));
                 }
-                Err(failure) if tolerated(options, &failure) => {}
+                Err(failure) if is_ignored(options, &failure) => {}
                 Err(failure) => failures.push(failure),
             }
         }
     }
-    let single = wanted.len() == 1 && wanted[0].names.len() == 1;
+    let single = queries.len() == 1 && queries[0].names.len() == 1;
     if *format == Format::Name {
         for (resource, object) in &found {
-            context.terminal.line(&title(resource, object))?;
+            context.terminal.line(&qualified_name(resource, object))?;
         }
     } else if options.watch {
         for (resource, object) in &found {
@@ -259,33 +265,33 @@ async fn objects(context: &Context, options: &GetOptions, wanted: &[Wanted<'_>],
     } else if failures.is_empty() || !found.is_empty() {
         let items: Vec<Value> = found.iter().map(|(_, object)| object.clone()).collect();
         let list = serde_json::json!({"apiVersion": "v1", "items": items, "kind": "List", "metadata": {"resourceVersion": ""}});
-        if let Some(first) = wanted.first() {
+        if let Some(first) = queries.first() {
             show(context, format, first.resource, &list, false)?;
         }
     }
     if options.watch && failures.is_empty() {
-        let resource = wanted[0].resource;
-        let path = watched(context, options, &wanted[0]);
-        let since = Since { version, of_list: wanted[0].names.is_empty() };
+        let resource = queries[0].resource;
+        let path = watch_path(context, options, &queries[0]);
+        let since = WatchStart { version, is_list_version: queries[0].names.is_empty() };
         return watch(context, &path, since, JSON, async |object| show(context, format, resource, &object, true)).await;
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-fn title(resource: &Resource, object: &Value) -> String {
+fn qualified_name(resource: &Resource, object: &Value) -> String {
     format!("{}/{}", resource.full_singular(), object["metadata"]["name"].as_str().unwrap_or_default())
 }
 
-/// `stream`: one of many documents.
+/// Prints one object. `stream` adds a separator for multi-document output.
 fn show(context: &Context, format: &Format, resource: &Resource, object: &Value, stream: bool) -> Result<(), Failure> {
     match format {
-        Format::Yaml if stream => context.terminal.write(format!("---\n{}", yaml::print(&without_owners(object))).as_bytes()),
-        Format::Yaml => context.terminal.write(yaml::print(&without_owners(object)).as_bytes()),
-        Format::Json => context.terminal.write(json::pretty(&without_owners(object)).as_bytes()),
+        Format::Yaml if stream => context.terminal.write(format!("---\n{}", yaml::print(&without_managed_fields(object))).as_bytes()),
+        Format::Yaml => context.terminal.write(yaml::print(&without_managed_fields(object)).as_bytes()),
+        Format::Json => context.terminal.write(json::pretty(&without_managed_fields(object)).as_bytes()),
         Format::JsonPath(template) => {
             let text = template.print(object).map_err(Failure::Usage)?;
             if stream { context.terminal.line(&text) } else { context.terminal.write(text.as_bytes()) }
         }
-        Format::Name | Format::Table { .. } => context.terminal.line(&title(resource, object)),
+        Format::Name | Format::Table { .. } => context.terminal.line(&qualified_name(resource, object)),
     }
 }

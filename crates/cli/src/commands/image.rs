@@ -1,40 +1,43 @@
-//! `piecework image`: the verbs of the local image store.
-//!
-//! In: an open store and a command. Out: a table or the names of what was done. Never: a choice of the store's directory.
+//! The `piecework image` commands, which manage the local image store.
 
 use crate::output::align::align;
 use clap::Subcommand;
 use piecework_images::{Image, ImageStore, Naming};
 use std::{collections::BTreeSet, io::Write, path::PathBuf};
 
+/// Manage the local image store.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an OCI layout (directory or tar) or a `docker save` archive.
     Import {
-        /// Directory or archive (plain, gzip or zstd), or - for standard input.
+        /// The directory or archive (uncompressed, gzip or zstd) to import, or `-` for standard
+        /// input.
         path: PathBuf,
-        /// Name of the image, in place of the names inside.
+        /// Import the image under this name instead of the names in the archive.
         #[arg(long, alias = "tag", short = 't')]
         name: Option<String>,
-        /// Repository for images that have only a tag or no name [default for tags: the file name].
+        /// The repository to use for unnamed or tag-only images. Tag-only images default to the
+        /// file name.
         #[arg(long, value_name = "REPOSITORY", conflicts_with = "name")]
         base_name: Option<String>,
     },
-    /// Get images from their registries.
+    /// Pull images from a registry.
     Pull {
+        /// The images to pull.
         #[arg(required = true, value_name = "REFERENCE")]
         references: Vec<String>,
     },
-    /// List the images.
+    /// List local images.
     #[command(alias = "list")]
     Ls {
-        /// Only references.
+        /// Print only image references.
         #[arg(short, long)]
         quiet: bool,
     },
-    /// Remove images, by reference or id.
+    /// Remove local images.
     #[command(alias = "remove")]
     Rm {
+        /// The references or IDs of the images to remove.
         #[arg(required = true, value_name = "REFERENCE|ID")]
         references: Vec<String>,
     },
@@ -85,7 +88,7 @@ async fn run_to(store: &ImageStore, command: ImageCommand, out: &mut dyn Write) 
             }
             let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\n");
             for (reference, image) in rows {
-                text.push_str(&format!("{reference}\t{}\t{}\n", short_id(image), size(image.size_bytes)));
+                text.push_str(&format!("{reference}\t{}\t{}\n", short_id(image), format_size(image.size_bytes)));
             }
             out.write_all(align(&text).as_bytes())?;
         }
@@ -103,8 +106,8 @@ fn short_id(image: &Image) -> String {
     image.id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
-/// Decimal units, as docker and ls -h --si print them.
-fn size(bytes: u64) -> String {
+/// Formats a size in decimal units, as Docker does.
+fn format_size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "kB", "MB", "GB"] {
         if value < 1000.0 {
@@ -121,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn formats_sizes() {
         for (bytes, expected) in [(0, "0B"), (999, "999B"), (1000, "1.0kB"), (22_500_000, "22.5MB"), (5_000_000_000_000, "5.0TB")] {
-            assert_eq!(size(bytes), expected);
+            assert_eq!(format_size(bytes), expected);
         }
     }
 
     #[tokio::test]
-    async fn an_empty_store_and_what_is_not_there() {
+    async fn handles_empty_store() {
         let directory = tempfile::tempdir().unwrap();
         let store = ImageStore::open(directory.path()).unwrap();
         let mut out = Vec::new();

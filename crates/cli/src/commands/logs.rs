@@ -1,6 +1,4 @@
-//! `logs`: the log of a Pod's container, of a Job's Pod, or of all Pods with given labels.
-//!
-//! In: a target and options. Out: raw bytes, or lines with a prefix. Never: interprets a log line.
+//! The `logs` command: prints container logs for a Pod, a Job or a label selector.
 
 use super::select::namespace;
 use crate::Context;
@@ -15,28 +13,33 @@ use piecework_client::path::escape;
 use serde_json::Value;
 use std::{cell::Cell, pin::pin};
 
-/// The annotation that names the container people mean.
+/// The annotation that selects a Pod's default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
-/// Lines per container when logs of several Pods are asked for by label (kubectl's default).
+/// The default `--tail` with a label selector, as in kubectl.
 const SELECTOR_TAIL: i64 = 10;
 
+/// Prints the selected logs.
+///
+/// # Errors
+///
+/// Fails if the options are invalid, the target has no Pods or a log cannot be read.
 pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure> {
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
     let namespace = namespace(context, &options.scope).to_string();
     let resources = Resources::discover(&context.server).await?;
-    let pods = pods(context, &resources, &options, &namespace).await?;
+    let pods = select_pods(context, &resources, &options, &namespace).await?;
     let mut streams = Vec::new();
     for pod in &pods {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        for container in containers(context, &options, pod)? {
+        for container in select_containers(context, &options, pod)? {
             let path = log_path(&namespace, name, &container, &options);
             streams.push((format!("[pod/{name}/{container}] "), path));
         }
     }
     if streams.len() > MAX_LOG_STREAMS && options.follow {
-        return Err(Failure::usage(format!("{} logs to follow at once are more than {MAX_LOG_STREAMS}: select fewer Pods", streams.len())));
+        return Err(Failure::usage(format!("cannot follow {} logs at once (the limit is {MAX_LOG_STREAMS}); select fewer Pods", streams.len())));
     }
     let with_prefix = options.prefix || options.all_pods;
     if let [(_, path)] = &streams[..]
@@ -44,34 +47,35 @@ pub async fn logs(context: &Context, options: LogsOptions) -> Result<(), Failure
     {
         return copy(context, path).await;
     }
-    let at_once = if options.follow { streams.len().max(1) } else { 1 };
-    // The log whose last printed line goes on. It stays whole, unless another one has something to say meanwhile.
-    let unended = Cell::new(None);
+    let concurrency = if options.follow { streams.len().max(1) } else { 1 };
+    // The stream whose last printed line is incomplete. The line is split only if another stream
+    // prints in between.
+    let partial_line_owner = Cell::new(None);
     stream::iter(streams.into_iter().enumerate().map(Ok))
-        .try_for_each_concurrent(at_once, async |(number, (prefix, path))| {
+        .try_for_each_concurrent(concurrency, async |(index, (prefix, path))| {
             let prefix = if with_prefix { prefix } else { String::new() };
             let mut lines = Lines::open(&context.server, &path).await?;
             while let Some(line) = lines.next().await? {
-                let goes_on = line.len() == MAX_LOG_LINE_BYTES;
-                let (break_off, prefix) = match unended.replace(goes_on.then_some(number)) {
-                    Some(before) if before == number => ("", ""),
+                let is_partial = line.len() == MAX_LOG_LINE_BYTES;
+                let (line_break, prefix) = match partial_line_owner.replace(is_partial.then_some(index)) {
+                    Some(owner) if owner == index => ("", ""),
                     Some(_) => ("\n", prefix.as_str()),
                     None => ("", prefix.as_str()),
                 };
-                let end = if goes_on { "" } else { "\n" };
-                context.terminal.write(&[break_off.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat())?;
+                let end = if is_partial { "" } else { "\n" };
+                context.terminal.write(&[line_break.as_bytes(), prefix.as_bytes(), &line, end.as_bytes()].concat())?;
             }
             Ok(())
         })
         .await
 }
 
-/// Raw bytes: what the container wrote, with or without a last newline.
+/// Copies a log to stdout byte for byte.
 async fn copy(context: &Context, path: &str) -> Result<(), Failure> {
     let mut source = context.server.stream(path).await?;
     let mut buffer = vec![0; MAX_LOG_LINE_BYTES];
     loop {
-        let count = source.read(&mut buffer).await.map_err(|e| Failure::Connection(format!("the log broke off: {e}")))?;
+        let count = source.read(&mut buffer).await.map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))?;
         if count == 0 {
             return Ok(());
         }
@@ -79,19 +83,28 @@ async fn copy(context: &Context, path: &str) -> Result<(), Failure> {
     }
 }
 
-/// Lines of a log stream, without their ends; over-long ones in parts.
+/// Reads a log line by line, without newlines. Lines longer than `MAX_LOG_LINE_BYTES` are split.
 pub struct Lines {
     source: Box<dyn AsyncBufRead + Send + Unpin>,
 }
 
 impl Lines {
+    /// Opens the log at `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
     pub async fn open(server: &Server, path: &str) -> Result<Self, Failure> {
         Ok(Self { source: Box::new(server.stream(path).await?) })
     }
 
-    /// None at the end of the log.
+    /// Returns the next line, or `None` at the end of the log.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Failure::Connection`] if the stream is interrupted.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        read_line(&mut self.source).await.map_err(|e| Failure::Connection(format!("the log broke off: {e}")))
+        read_line(&mut self.source).await.map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))
     }
 }
 
@@ -107,7 +120,7 @@ async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<
     Ok(Some(line))
 }
 
-/// The log's path with the options as query parameters (spec/api.md 4.4).
+/// Builds the log request path, with the options as query parameters (spec/api.md 4.4).
 pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptions) -> String {
     let number = |value: Option<i64>| value.map(|v| v.to_string()).unwrap_or_default();
     let flag = |value: bool| if value { "true" } else { "" };
@@ -129,10 +142,10 @@ pub fn log_path(namespace: &str, pod: &str, container: &str, options: &LogsOptio
     )
 }
 
-async fn pods(context: &Context, resources: &Resources, options: &LogsOptions, namespace: &str) -> Result<Vec<Value>, Failure> {
+async fn select_pods(context: &Context, resources: &Resources, options: &LogsOptions, namespace: &str) -> Result<Vec<Value>, Failure> {
     let pod = resources.find("pods")?;
     if let Some(selector) = &options.selector {
-        let (found, _) = list(&context.server, &with_query(&pod.collection(Some(namespace)), &[("labelSelector", selector)])).await?;
+        let (found, _) = list(&context.server, &with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", selector)])).await?;
         if found.is_empty() {
             context.terminal.error(&format!("No resources found in {namespace} namespace."));
         }
@@ -141,18 +154,18 @@ async fn pods(context: &Context, resources: &Resources, options: &LogsOptions, n
     let target = options.target.as_deref().unwrap_or_default();
     let (kind, name) = target.split_once('/').unwrap_or(("pod", target));
     let resource = resources.find(kind)?;
-    let object = context.server.get(&resource.object(namespace, name)).await?;
+    let object = context.server.get(&resource.object_path(namespace, name)).await?;
     if resource.kind == "Pod" {
         return Ok(vec![object]);
     }
-    let selector = selector_text(&object["spec"]["selector"])
+    let selector = format_selector(&object["spec"]["selector"])
         .ok_or_else(|| Failure::usage(format!("cannot get the logs from {}/{name}: it has no Pods", resource.full_singular())))?;
-    let path = with_query(&pod.collection(Some(namespace)), &[("labelSelector", &selector)]);
-    let mut found = first_pods(context, resource, name, &path).await?;
+    let path = with_query(&pod.collection_path(Some(namespace)), &[("labelSelector", &selector)]);
+    let mut found = wait_for_pods(context, resource, name, &path).await?;
     if options.all_pods {
         return Ok(found);
     }
-    found.sort_by_key(usefulness);
+    found.sort_by_key(log_priority);
     if found.len() > 1 {
         context.terminal.error(&format!(
             "Found {} pods, using pod/{}",
@@ -164,8 +177,8 @@ async fn pods(context: &Context, resources: &Resources, options: &LogsOptions, n
     Ok(found)
 }
 
-/// The Pods there are, or the first one that comes.
-async fn first_pods(context: &Context, resource: &Resource, name: &str, path: &str) -> Result<Vec<Value>, Failure> {
+/// Returns the matching Pods, waiting for the first one if there are none yet.
+async fn wait_for_pods(context: &Context, resource: &Resource, name: &str, path: &str) -> Result<Vec<Value>, Failure> {
     let waiting = async {
         let mut changes = pin!(follow(&context.server, path));
         while let Some(change) = changes.next().await {
@@ -179,12 +192,12 @@ async fn first_pods(context: &Context, resource: &Resource, name: &str, path: &s
     };
     match tokio::time::timeout(FIRST_POD_TIMEOUT, waiting).await {
         Ok(result) => result,
-        Err(_) => Err(Failure::usage(format!("{}/{name} has had no Pod for {} s", resource.full_singular(), FIRST_POD_TIMEOUT.as_secs()))),
+        Err(_) => Err(Failure::usage(format!("timed out waiting for a Pod of {}/{name} after {}s", resource.full_singular(), FIRST_POD_TIMEOUT.as_secs()))),
     }
 }
 
-/// Smaller is better: running Pods, then finished ones, then those that wait; among equals the newest.
-fn usefulness(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
+/// Returns a sort key: running Pods first, then finished, then pending. Ties go to the newest.
+fn log_priority(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
     let phase = match pod["status"]["phase"].as_str() {
         Some("Running") => 0,
         Some("Succeeded" | "Failed") => 1,
@@ -193,8 +206,8 @@ fn usefulness(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
     (phase, std::cmp::Reverse(pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_string()))
 }
 
-/// A LabelSelector as the text of a query; None when it selects nothing.
-pub fn selector_text(selector: &Value) -> Option<String> {
+/// Formats a `LabelSelector` as a query value. Returns `None` if it is empty or invalid.
+pub fn format_selector(selector: &Value) -> Option<String> {
     let mut terms: Vec<String> =
         selector["matchLabels"].as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
     for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
@@ -211,45 +224,45 @@ pub fn selector_text(selector: &Value) -> Option<String> {
     (!terms.is_empty()).then(|| terms.join(","))
 }
 
-fn containers(context: &Context, options: &LogsOptions, pod: &Value) -> Result<Vec<String>, Failure> {
-    // An empty name is none.
+fn select_containers(context: &Context, options: &LogsOptions, pod: &Value) -> Result<Vec<String>, Failure> {
+    // Treat an empty name as unset.
     let named = [&options.container, &options.positional_container].into_iter().flatten().find(|name| !name.is_empty());
     if let Some(container) = named {
         return Ok(vec![container.clone()]);
     }
     if options.all_containers {
-        return Ok([names(pod, "initContainers"), names(pod, "containers")].concat());
+        return Ok([container_names(pod, "initContainers"), container_names(pod, "containers")].concat());
     }
-    let (chosen, remarks) = default_container(pod)?;
+    let (chosen, notices) = default_container(pod)?;
     if options.selector.is_none() {
-        remarks.iter().for_each(|remark| context.terminal.error(remark));
+        notices.iter().for_each(|notice| context.terminal.error(notice));
     }
     Ok(vec![chosen])
 }
 
-fn names(pod: &Value, field: &str) -> Vec<String> {
+fn container_names(pod: &Value, field: &str) -> Vec<String> {
     pod["spec"][field].as_array().into_iter().flatten().filter_map(|c| c["name"].as_str().map(str::to_string)).collect()
 }
 
-/// The container that people mean who name none, and kubectl's remarks about the choice.
+/// Returns the default container and the notices that kubectl prints about the choice.
 fn default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-    let own = names(pod, "containers");
-    let mut all = own.clone();
-    all.extend(names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")));
-    all.extend(names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
-    let mut remarks = Vec::new();
-    if let Some(wanted) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str().filter(|wanted| !wanted.is_empty()) {
-        if all.iter().any(|name| name.split(' ').next() == Some(wanted)) {
-            return Ok((wanted.to_string(), remarks));
+    let regular = container_names(pod, "containers");
+    let mut all = regular.clone();
+    all.extend(container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")));
+    all.extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
+    let mut notices = Vec::new();
+    if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str().filter(|annotated| !annotated.is_empty()) {
+        if all.iter().any(|name| name.split(' ').next() == Some(annotated)) {
+            return Ok((annotated.to_string(), notices));
         }
-        remarks.push(format!("Default container name \"{wanted}\" not found in pod {name}"));
+        notices.push(format!("Default container name \"{annotated}\" not found in pod {name}"));
     }
-    let chosen = own.into_iter().next().ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
+    let chosen = regular.into_iter().next().ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
     if all.len() > 1 {
-        remarks.push(format!("Defaulted container \"{chosen}\" out of: {}", all.join(", ")));
+        notices.push(format!("Defaulted container \"{chosen}\" out of: {}", all.join(", ")));
     }
-    Ok((chosen, remarks))
+    Ok((chosen, notices))
 }
 
 #[cfg(test)]
@@ -259,7 +272,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn paths() {
+    fn builds_log_paths() {
         let base = LogsOptions { target: Some("p".into()), ..LogsOptions::default() };
         for (options, expected) in [
             (base.clone(), "?container=c"),
@@ -277,11 +290,11 @@ mod tests {
     }
 
     #[test]
-    fn the_default_container_and_what_is_said_of_it() {
-        let (own, one) = (json!([{"name": "a"}, {"name": "b"}]), json!([{"name": "a"}]));
-        for (annotation, containers, others, chosen, remarks) in [
+    fn selects_default_container() {
+        let (two, one) = (json!([{"name": "a"}, {"name": "b"}]), json!([{"name": "a"}]));
+        for (annotation, containers, others, chosen, notices) in [
             ("", &one, json!({}), "a", vec![]),
-            ("", &own, json!({}), "a", vec!["Defaulted container \"a\" out of: a, b"]),
+            ("", &two, json!({}), "a", vec!["Defaulted container \"a\" out of: a, b"]),
             (
                 "",
                 &one,
@@ -289,12 +302,12 @@ mod tests {
                 "a",
                 vec!["Defaulted container \"a\" out of: a, e (ephem), i (init)"],
             ),
-            ("b", &own, json!({}), "b", vec![]),
+            ("b", &two, json!({}), "b", vec![]),
             ("i", &one, json!({"initContainers": [{"name": "i"}]}), "i", vec![]),
             ("none", &one, json!({}), "a", vec!["Default container name \"none\" not found in pod p"]),
             (
                 "none",
-                &own,
+                &two,
                 json!({}),
                 "a",
                 vec!["Default container name \"none\" not found in pod p", "Defaulted container \"a\" out of: a, b"],
@@ -302,14 +315,14 @@ mod tests {
         ] {
             let mut pod = json!({"metadata": {"name": "p", "annotations": {DEFAULT_CONTAINER: annotation}}, "spec": others});
             pod["spec"]["containers"] = containers.clone();
-            let expected: (String, Vec<String>) = (chosen.into(), remarks.into_iter().map(str::to_string).collect());
+            let expected: (String, Vec<String>) = (chosen.into(), notices.into_iter().map(str::to_string).collect());
             assert_eq!(default_container(&pod).ok(), Some(expected), "{pod}");
         }
         assert!(default_container(&json!({})).is_err());
     }
 
     #[test]
-    fn selectors() {
+    fn formats_selectors() {
         for (selector, expected) in [
             (json!({"matchLabels": {"a": "b", "c": "d"}}), Some("a=b,c=d")),
             (
@@ -319,12 +332,12 @@ mod tests {
             (json!(null), None),
             (json!({}), None),
         ] {
-            assert_eq!(selector_text(&selector).as_deref(), expected);
+            assert_eq!(format_selector(&selector).as_deref(), expected);
         }
     }
 
     #[tokio::test]
-    async fn long_lines_come_in_parts_and_the_last_needs_no_end() {
+    async fn splits_long_lines_and_reads_unterminated_line() {
         let text = [vec![b'x'; MAX_LOG_LINE_BYTES + 1], b"\n\nlast".to_vec()].concat();
         let mut source = futures::io::Cursor::new(text);
         let mut lengths = Vec::new();
@@ -335,11 +348,11 @@ mod tests {
     }
 
     #[test]
-    fn the_most_useful_pod_is_chosen() {
+    fn prefers_running_then_newest_pod() {
         let pod = |name: &str, phase: &str, time: &str| json!({"metadata": {"name": name, "creationTimestamp": time}, "status": {"phase": phase}});
         let mut pods =
             [pod("waiting", "Pending", "3"), pod("failed", "Failed", "1"), pod("newer", "Failed", "2"), pod("runs", "Running", "0")];
-        pods.sort_by_key(usefulness);
+        pods.sort_by_key(log_priority);
         let names: Vec<_> = pods.iter().map(|p| p["metadata"]["name"].clone()).collect();
         assert_eq!(names, ["runs", "newer", "failed", "waiting"]);
     }

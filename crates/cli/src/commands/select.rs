@@ -1,6 +1,4 @@
-//! Words, manifests, labels -> the single objects that `delete`, `wait` and `describe` work on.
-//!
-//! In: targets, file names, selectors. Out: resource, namespace and name of each object. Never: a change on the server.
+//! Resolves names, manifests and label selectors to objects for `delete`, `wait` and `describe`.
 
 use piecework_api::selector::LabelSelector;
 
@@ -10,33 +8,34 @@ use crate::error::Failure;
 use crate::options::Scope;
 use crate::{Context, manifest, target, watcher};
 
-/// One object that was meant.
+/// A reference to one selected object.
 #[derive(Debug, Clone)]
-pub struct Selected {
+pub struct SelectedObject {
     pub resource: Resource,
     /// Empty for cluster-scoped objects.
     pub namespace: String,
     pub name: String,
 }
 
-impl Selected {
+impl SelectedObject {
+    /// Returns the object's URL path.
     pub fn path(&self) -> String {
-        self.resource.object(&self.namespace, &self.name)
+        self.resource.object_path(&self.namespace, &self.name)
     }
 
-    /// The collection narrowed down to this object, for list and watch.
-    pub fn narrowed(&self) -> String {
+    /// Returns the collection path with a field selector for this object.
+    pub fn watch_path(&self) -> String {
         let field = format!("metadata.name={}", self.name);
-        with_query(&self.resource.collection(Some(&self.namespace)), &[("fieldSelector", &field)])
+        with_query(&self.resource.collection_path(Some(&self.namespace)), &[("fieldSelector", &field)])
     }
 
-    /// `job.batch/pi`.
-    pub fn title(&self) -> String {
+    /// Returns the type and name, such as `job.batch/pi`.
+    pub fn qualified_name(&self) -> String {
         format!("{}/{}", self.resource.full_singular(), self.name)
     }
 }
 
-/// What the user may have said.
+/// The command-line arguments that select objects.
 #[derive(Debug, Default)]
 pub struct Selection<'a> {
     pub targets: &'a [String],
@@ -46,33 +45,38 @@ pub struct Selection<'a> {
     pub all_namespaces: bool,
 }
 
-/// The namespace of the option, else of the kubeconfig's context.
+/// Returns the `--namespace` value, or the namespace of the kubeconfig context.
 pub fn namespace<'a>(context: &'a Context, scope: &'a Scope) -> &'a str {
     scope.namespace.as_deref().unwrap_or_else(|| context.server.default_namespace())
 }
 
-/// Finds the objects. Named ones are not looked up; selected ones are listed.
-pub async fn select(context: &Context, resources: &Resources, scope: &Scope, selection: Selection<'_>) -> Result<Vec<Selected>, Failure> {
+/// Resolves a selection. Explicitly named objects are not checked for existence.
+///
+/// # Errors
+///
+/// Fails if the arguments conflict, a manifest, selector or resource type is invalid, or listing
+/// fails.
+pub async fn select(context: &Context, resources: &Resources, scope: &Scope, selection: Selection<'_>) -> Result<Vec<SelectedObject>, Failure> {
     let namespace = namespace(context, scope);
-    // As a variable that is not set, an empty one does not mean all.
+    // An empty selector, such as from an unset shell variable, must not select everything.
     let selection = Selection { selector: selection.selector.filter(|selector| !selector.trim().is_empty()), ..selection };
     if !selection.filenames.is_empty() {
         let mut selected = Vec::new();
-        let wanted = LabelSelector::parse(selection.selector.unwrap_or_default()).map_err(|why| Failure::usage(format!("-l: {why}")))?;
+        let label_selector = LabelSelector::parse(selection.selector.unwrap_or_default()).map_err(|error| Failure::usage(format!("invalid label selector: {error}")))?;
         for object in manifest::read_all(selection.filenames)? {
-            // As kubectl: by the labels in the manifest.
-            if !wanted.matches(piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object()) {
+            // Match the labels in the manifest, as kubectl does.
+            if !label_selector.matches(piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object()) {
                 continue;
             }
-            let resource = resources.of_object(&object)?.clone();
-            let own = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
-            check_namespace(scope, own)?;
+            let resource = resources.find_for_object(&object)?.clone();
+            let manifest_namespace = object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
+            check_namespace(scope, manifest_namespace)?;
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_string();
             if name.is_empty() {
-                return Err(Failure::usage(format!("a {} of the manifest has only a generateName: name the object itself", resource.kind)));
+                return Err(Failure::usage(format!("cannot select a {} by generateName; specify the object's name", resource.kind)));
             }
-            let namespace = if resource.namespaced { own.unwrap_or(namespace).to_string() } else { String::new() };
-            selected.push(Selected { resource, namespace, name });
+            let namespace = if resource.namespaced { manifest_namespace.unwrap_or(namespace).to_string() } else { String::new() };
+            selected.push(SelectedObject { resource, namespace, name });
         }
         return Ok(selected);
     }
@@ -82,37 +86,41 @@ pub async fn select(context: &Context, resources: &Resources, scope: &Scope, sel
             let in_namespace = if resource.namespaced { namespace.to_string() } else { String::new() };
             if !target.names.is_empty() {
                 if selection.selector.is_some() || selection.all {
-                    return Err(Failure::usage("name objects, or select them with -l or --all, not both"));
+                    return Err(Failure::usage("names cannot be combined with --selector or --all"));
                 }
                 if selection.all_namespaces && resource.namespaced {
                     return Err(Failure::usage("a resource cannot be retrieved by name across all namespaces"));
                 }
-                let object = |name: &String| Selected { resource: resource.clone(), namespace: in_namespace.clone(), name: name.clone() };
+                let object = |name: &String| SelectedObject { resource: resource.clone(), namespace: in_namespace.clone(), name: name.clone() };
                 selected.extend(target.names.iter().map(object));
                 continue;
             }
             if selection.selector.is_none() && !selection.all {
                 return Err(Failure::usage(format!(
-                    "resource(s) were provided, but no name was specified: name {}, or use -l or --all",
+                    "resource(s) were provided, but no name was specified: add a name after `{}`, or use --selector or --all",
                     target.kind
                 )));
             }
-            let collection = resource.collection(if selection.all_namespaces { None } else { Some(namespace) });
+            let collection = resource.collection_path(if selection.all_namespaces { None } else { Some(namespace) });
             let path = with_query(&collection, &[("labelSelector", selection.selector.unwrap_or_default())]);
             for object in watcher::list(&context.server, &path).await?.0 {
                 let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_string();
-                selected.push(Selected { resource: resource.clone(), namespace: text("namespace"), name: text("name") });
+                selected.push(SelectedObject { resource: resource.clone(), namespace: text("namespace"), name: text("name") });
             }
         }
     }
     Ok(selected)
 }
 
-/// `-n` and the manifest must agree.
-pub fn check_namespace(scope: &Scope, own: Option<&str>) -> Result<(), Failure> {
-    match (&scope.namespace, own) {
-        (Some(given), Some(own)) if given != own => Err(Failure::usage(format!(
-            "the namespace from the provided object {own:?} does not match the namespace {given:?}. You must pass '--namespace={own}' to perform this operation."
+/// Checks `--namespace` against the namespace in a manifest.
+///
+/// # Errors
+///
+/// Fails if both are set and differ.
+pub fn check_namespace(scope: &Scope, manifest_namespace: Option<&str>) -> Result<(), Failure> {
+    match (&scope.namespace, manifest_namespace) {
+        (Some(flag_namespace), Some(manifest_namespace)) if flag_namespace != manifest_namespace => Err(Failure::usage(format!(
+            "the namespace from the provided object {manifest_namespace:?} does not match the namespace {flag_namespace:?}. You must pass '--namespace={manifest_namespace}' to perform this operation."
         ))),
         _ => Ok(()),
     }

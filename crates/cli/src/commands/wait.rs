@@ -1,10 +1,8 @@
-//! `wait`: until objects meet a condition, have a value, exist or are gone.
-//!
-//! In: a selection and `--for`. Out: one line per object. Never: polls.
+//! The `wait` command: watches objects until they meet a condition, are created or are deleted.
 
 use super::{
-    delete::gone,
-    select::{Selected, Selection, select},
+    delete::wait_for_deletion,
+    select::{SelectedObject, Selection, select},
 };
 use crate::Context;
 use crate::discovery::Resources;
@@ -19,18 +17,23 @@ use std::{pin::pin, time::Duration};
 /// A negative timeout means a week, as in kubectl.
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// What is waited for.
+/// A parsed `--for` argument.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Goal {
-    /// Type (any case) and status.
+    /// A condition type and status, both case-insensitive.
     Condition(String, String),
-    /// The path's first value as text; None: any value.
+    /// A JSONPath and its expected first value. `None` accepts any value.
     Path(Template, Option<String>),
     Create,
     Delete,
 }
 
 impl Goal {
+    /// Parses the value of `--for`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Failure::Usage`] if the condition or its JSONPath is malformed.
     pub fn parse(text: &str) -> Result<Self, Failure> {
         match text.split_once('=') {
             None if text.eq_ignore_ascii_case("delete") => Ok(Self::Delete),
@@ -42,7 +45,7 @@ impl Goal {
             Some(("jsonpath", rest)) if !rest.is_empty() => {
                 // The value starts after the path's closing brace, or at the first = outside brackets.
                 let end = if rest.starts_with('{') {
-                    rest.rfind('}').map(|at| at + 1).ok_or_else(|| Failure::usage(format!("jsonpath {rest:?} is not closed")))?
+                    rest.rfind('}').map(|index| index + 1).ok_or_else(|| Failure::usage(format!("jsonpath {rest:?} is missing a closing brace")))?
                 } else {
                     rest.find('=').unwrap_or(rest.len())
                 };
@@ -61,32 +64,37 @@ impl Goal {
         }
     }
 
-    /// Whether an object that exists meets the goal.
-    pub fn met(&self, object: &Value) -> Result<bool, Failure> {
+    /// Returns `true` if an existing object meets the goal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the JSONPath cannot be evaluated, or if it selects an object or list for
+    /// comparison.
+    pub fn is_met(&self, object: &Value) -> Result<bool, Failure> {
         match self {
             Self::Create => Ok(true),
             Self::Delete => Ok(false),
-            Self::Condition(name, wanted) => {
+            Self::Condition(name, expected) => {
                 let generation = object["metadata"]["generation"].as_i64();
                 let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
                 Ok(conditions
                     .filter(|c| c["type"].as_str().is_some_and(|t| t.eq_ignore_ascii_case(name)))
-                    // A condition that was true of an older specification says nothing about this one.
-                    .filter(|c| !matches!((c["observedGeneration"].as_i64(), generation), (Some(seen), Some(now)) if seen < now))
-                    .any(|c| c["status"].as_str().is_some_and(|s| s.eq_ignore_ascii_case(wanted))))
+                    // Ignore conditions from an older generation.
+                    .filter(|c| !matches!((c["observedGeneration"].as_i64(), generation), (Some(observed), Some(current)) if observed < current))
+                    .any(|c| c["status"].as_str().is_some_and(|s| s.eq_ignore_ascii_case(expected))))
             }
-            Self::Path(template, wanted) => {
+            Self::Path(template, expected) => {
                 let values =
                     template.values(object).or_else(|e| if e.contains("out of bounds") { Ok(vec![]) } else { Err(Failure::Usage(e)) })?;
-                Ok(match (values.first(), wanted) {
+                Ok(match (values.first(), expected) {
                     (None | Some(Value::Null), _) => false,
                     (Some(_), None) => true,
-                    (Some(Value::String(text)), Some(wanted)) => text == wanted,
+                    (Some(Value::String(text)), Some(expected)) => text == expected,
                     (Some(Value::Object(_) | Value::Array(_)), Some(_)) => {
-                        return Err(Failure::usage("jsonpath leads to an object or a list, which cannot be compared with a value"));
+                        return Err(Failure::usage("jsonpath selects an object or a list, which cannot be compared with a value"));
                     }
-                    (Some(value), Some(wanted)) => {
-                        *value == **wanted || serde_json::from_str::<Value>(wanted).is_ok_and(|wanted| wanted == *value)
+                    (Some(value), Some(expected)) => {
+                        *value == **expected || serde_json::from_str::<Value>(expected).is_ok_and(|expected| expected == *value)
                     }
                 })
             }
@@ -94,9 +102,14 @@ impl Goal {
     }
 }
 
+/// Waits until all selected objects meet the goal.
+///
+/// # Errors
+///
+/// Fails if the options are invalid, nothing matches, a request fails or the timeout expires.
 pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure> {
-    let goal = Goal::parse(&options.what)?;
-    let limit = if options.timeout.starts_with('-') {
+    let goal = Goal::parse(&options.condition)?;
+    let timeout = if options.timeout.starts_with('-') {
         duration(&options.timeout[1..]).map_err(|error| Failure::Usage(error.to_string()))?;
         WEEK
     } else {
@@ -118,60 +131,60 @@ pub async fn wait(context: &Context, options: WaitOptions) -> Result<(), Failure
         return Err(Failure::usage("no matching resources found"));
     }
     let mut failures = Vec::new();
-    let begun = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     for object in &selected {
         let title = format!("{}/{}", object.resource.plural, object.name);
-        let result = if limit.is_zero() {
+        let result = if timeout.is_zero() {
             check_once(context, object, &goal).await
         } else {
-            match tokio::time::timeout(limit.saturating_sub(begun.elapsed()), until(context, object, &goal)).await {
+            match tokio::time::timeout(timeout.saturating_sub(start.elapsed()), wait_until(context, object, &goal)).await {
                 Ok(result) => result,
                 Err(_) => Err(Failure::usage(format!("timed out waiting for the condition on {title}"))),
             }
         };
         match result {
-            Ok(End::Met) => context.terminal.report(&format!("{} condition met\n", object.title()))?,
-            Ok(End::Absent) => {}
-            Ok(End::NotMet) => failures.push(Failure::usage(format!("condition not met for {title}"))),
+            Ok(WaitOutcome::Met) => context.terminal.report(&format!("{} condition met\n", object.qualified_name()))?,
+            Ok(WaitOutcome::Absent) => {}
+            Ok(WaitOutcome::NotMet) => failures.push(Failure::usage(format!("condition not met for {title}"))),
             Err(failure) => failures.push(failure),
         }
     }
-    Failure::all(failures)
+    Failure::combine(failures)
 }
 
-/// How waiting for one object ended.
-enum End {
+/// The result of waiting for one object.
+enum WaitOutcome {
     Met,
     NotMet,
-    /// It was to be gone, and never was there: kubectl says nothing then.
+    /// The object was already absent with `--for=delete`. kubectl prints nothing in this case.
     Absent,
 }
 
-async fn check_once(context: &Context, object: &Selected, goal: &Goal) -> Result<End, Failure> {
+async fn check_once(context: &Context, object: &SelectedObject, goal: &Goal) -> Result<WaitOutcome, Failure> {
     match context.server.get(&object.path()).await {
-        Ok(found) => Ok(if goal.met(&found)? { End::Met } else { End::NotMet }),
-        Err(failure) if failure.is_not_found() && *goal == Goal::Delete => Ok(End::Absent),
-        Err(failure) if failure.is_not_found() && *goal == Goal::Create => Ok(End::NotMet),
+        Ok(found) => Ok(if goal.is_met(&found)? { WaitOutcome::Met } else { WaitOutcome::NotMet }),
+        Err(failure) if failure.is_not_found() && *goal == Goal::Delete => Ok(WaitOutcome::Absent),
+        Err(failure) if failure.is_not_found() && *goal == Goal::Create => Ok(WaitOutcome::NotMet),
         Err(failure) => Err(failure),
     }
 }
 
-async fn until(context: &Context, object: &Selected, goal: &Goal) -> Result<End, Failure> {
+async fn wait_until(context: &Context, object: &SelectedObject, goal: &Goal) -> Result<WaitOutcome, Failure> {
     if *goal == Goal::Delete {
         return match context.server.get(&object.path()).await {
-            Ok(found) => gone(context, object, found["metadata"]["uid"].as_str().unwrap_or_default(), None).await.map(|()| End::Met),
-            Err(failure) if failure.is_not_found() => Ok(End::Absent),
+            Ok(found) => wait_for_deletion(context, object, found["metadata"]["uid"].as_str().unwrap_or_default(), None).await.map(|()| WaitOutcome::Met),
+            Err(failure) if failure.is_not_found() => Ok(WaitOutcome::Absent),
             Err(failure) => Err(failure),
         };
     }
-    let absent = || async {
-        // The server's own words for a missing object.
+    let check_exists = || async {
+        // Fetch the object to get the server's NotFound message.
         match context.server.get(&object.path()).await {
             Err(failure) => Err(failure),
             Ok(_) => Ok(()),
         }
     };
-    let mut changes = pin!(follow(&context.server, &object.narrowed()));
+    let mut changes = pin!(follow(&context.server, &object.watch_path()));
     while let Some(change) = changes.next().await {
         let present = match change? {
             Change::Listed(items) => items.into_iter().find(|item| item["metadata"]["name"] == *object.name),
@@ -179,13 +192,13 @@ async fn until(context: &Context, object: &Selected, goal: &Goal) -> Result<End,
             Change::Deleted(_) => None,
         };
         match present {
-            Some(item) if goal.met(&item)? => return Ok(End::Met),
+            Some(item) if goal.is_met(&item)? => return Ok(WaitOutcome::Met),
             Some(_) => {}
             None if *goal == Goal::Create => {}
-            None => absent().await?,
+            None => check_exists().await?,
         }
     }
-    Ok(End::NotMet)
+    Ok(WaitOutcome::NotMet)
 }
 
 #[cfg(test)]
@@ -194,7 +207,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn goals() {
+    fn parses_and_evaluates_goals() {
         let job = json!({"metadata": {"generation": 2}, "status": {"succeeded": 1, "conditions": [
             {"type": "Complete", "status": "True"}, {"type": "Suspended", "status": "False"}, {"type": "Old", "status": "True", "observedGeneration": 1}]}});
         for (text, expected) in [
@@ -220,7 +233,7 @@ mod tests {
             ("jsonpath={.a}=", None),
             ("nonsense", None),
         ] {
-            let met = Goal::parse(text).and_then(|goal| goal.met(&job)).ok();
+            let met = Goal::parse(text).and_then(|goal| goal.is_met(&job)).ok();
             assert_eq!(met, expected, "{text}");
         }
     }

@@ -7,7 +7,8 @@ use tabwriter::TabWriter;
 /// Spaces between a column's widest cell and the next column.
 const PADDING: usize = 2;
 
-/// Replaces tabs with spaces. A column reaches over consecutive lines that have a cell there which ends with a tab.
+/// Replaces tabs with spaces. A column spans the consecutive lines that have a tab-terminated cell
+/// at its position.
 pub fn align(text: &str) -> String {
     let mut writer = TabWriter::new(Vec::new()).minwidth(0).padding(PADDING);
     for line in text.lines() {
@@ -22,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cases() {
+    fn aligns_columns() {
         for (text, expected) in [
             ("", ""),
             ("plain\n", "plain\n"),

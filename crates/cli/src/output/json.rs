@@ -1,31 +1,30 @@
-//! Objects as JSON in kubectl's spelling: keys sorted, `<`, `>` and `&` escaped.
-//!
-//! In: values. Out: text. Never: a value's order of lists.
+//! JSON output in kubectl's format, with sorted keys and `<`, `>` and `&` escaped.
 
-use crate::three_way_merge::sorted;
+use crate::three_way_merge::sort_keys;
 use serde::Serialize;
 use serde_json::Value;
 
-/// One line, as the last-applied annotation holds it.
+/// Formats `value` on one line, as in the last-applied annotation.
 pub fn compact(value: &Value) -> String {
-    escaped(&sorted(value).to_string())
+    escape_html(&sort_keys(value).to_string())
 }
 
-/// Four spaces a level, with a newline at the end.
+/// Formats `value` with four-space indentation and a trailing newline.
 pub fn pretty(value: &Value) -> String {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut serializer = serde_json::Serializer::with_formatter(&mut bytes, formatter);
     // Writing a Value into memory cannot fail: its keys are strings.
-    let text = match sorted(value).serialize(&mut serializer) {
+    let text = match sort_keys(value).serialize(&mut serializer) {
         Ok(()) => String::from_utf8(bytes).unwrap_or_default(),
         Err(_) => String::new(),
     };
-    escaped(&text) + "\n"
+    escape_html(&text) + "\n"
 }
 
-/// These characters occur only inside strings, so the text can be treated as a whole.
-fn escaped(text: &str) -> String {
+/// Escapes characters as Go's encoder does. They only occur inside strings, so no parsing is
+/// needed.
+fn escape_html(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -42,7 +41,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn spellings() {
+    fn sorts_keys_and_escapes_html() {
         let value = json!({"b": ["a > b && c", {}], "a": "<\u{2028}é\""});
         assert_eq!(compact(&value), r#"{"a":"\u003c\u2028é\"","b":["a \u003e b \u0026\u0026 c",{}]}"#);
         assert_eq!(

@@ -1,6 +1,4 @@
-//! Printing: Tables, YAML, JSON, names, JSONPath, aligned text.
-//!
-//! In: values. Out: text. Never: a request.
+//! Output formats: tables, YAML, JSON, names and JSONPath.
 
 pub mod align;
 pub mod json;
@@ -11,8 +9,8 @@ pub mod yaml;
 use crate::error::Failure;
 use serde_json::Value;
 
-/// The object, or the list, without `metadata.managedFields`, as kubectl prints JSON and YAML: who owns which field is for programs.
-pub fn without_owners(object: &Value) -> Value {
+/// Returns a copy of an object or list without `metadata.managedFields`, which kubectl also hides.
+pub fn without_managed_fields(object: &Value) -> Value {
     let mut object = object.clone();
     let hide = |object: &mut Value| {
         if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -24,7 +22,7 @@ pub fn without_owners(object: &Value) -> Value {
     object
 }
 
-/// What `-o` asked for.
+/// A parsed `--output` value.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Format {
     Table { wide: bool },
@@ -35,7 +33,11 @@ pub enum Format {
 }
 
 impl Format {
-    /// `None`: the default table.
+    /// Parses an `--output` value. `None` selects the default table.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the format is unknown or its JSONPath template is invalid or unreadable.
     pub fn parse(text: Option<&str>) -> Result<Self, Failure> {
         Ok(match text {
             None | Some("") => Self::Table { wide: false },
@@ -46,7 +48,7 @@ impl Format {
             Some(other) => match other.split_once('=') {
                 Some(("jsonpath", template)) => Self::JsonPath(jsonpath::Template::parse(template).map_err(Failure::Usage)?),
                 Some(("jsonpath-file", path)) => {
-                    let template = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("{path} cannot be read: {e}")))?;
+                    let template = std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("failed to read {path}: {e}")))?;
                     Self::JsonPath(jsonpath::Template::parse(template.trim_end()).map_err(Failure::Usage)?)
                 }
                 _ => {

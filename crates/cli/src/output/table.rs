@@ -1,38 +1,38 @@
 //! Prints `meta.k8s.io/v1` Tables as kubectl does.
 //!
 //! `tabwriter` is not used here because it forgets column widths on every flush, and a watch must
-//! keep them (test `a_watch_goes_on_in_the_same_columns`).
+//! keep them (test `keeps_column_widths_between_prints`).
 
 use serde_json::Value;
 
-/// How tables are shown.
+/// Table display options.
 #[derive(Debug, Clone, Default)]
 pub struct Style {
-    /// Columns of lower priority too.
+    /// Include low-priority columns.
     pub wide: bool,
-    /// A NAMESPACE column first.
+    /// Prepend a NAMESPACE column.
     pub namespaces: bool,
-    /// `job.batch/` before every name.
+    /// A type to print before each name, such as `job.batch`.
     pub name_prefix: Option<String>,
     pub no_headers: bool,
-    /// A LABELS column last.
+    /// Append a LABELS column.
     pub labels: bool,
 }
 
-/// Lines of cells, padded by the widest cell each column ever had; a watch adds lines to the same columns.
+/// An incrementally printed table. Columns never shrink, so rows from a watch stay aligned.
 #[derive(Debug, Default)]
 pub struct Table {
     columns: Vec<(usize, String)>,
     lines: Vec<Vec<String>>,
     widths: Vec<usize>,
-    headed: bool,
+    has_header: bool,
 }
 
-/// kubectl's distance between columns.
+/// Spaces between columns, as in kubectl.
 const PADDING: usize = 3;
 
 impl Table {
-    /// Takes over a Table's rows; column definitions may be missing in later Tables of a watch.
+    /// Appends the rows of a Table. Only the first Table of a watch needs column definitions.
     pub fn add(&mut self, table: &Value, style: &Style) {
         if let Some(definitions) = table["columnDefinitions"].as_array()
             && !definitions.is_empty()
@@ -42,9 +42,9 @@ impl Table {
                 .iter()
                 .enumerate()
                 .filter(|(_, c)| style.wide || c["priority"].as_i64().unwrap_or(0) == 0)
-                .map(|(at, c)| (at, c["name"].as_str().unwrap_or_default().to_uppercase()))
+                .map(|(index, c)| (index, c["name"].as_str().unwrap_or_default().to_uppercase()))
                 .collect();
-            if !style.no_headers && !self.headed {
+            if !style.no_headers && !self.has_header {
                 let mut header: Vec<String> = self.columns.iter().map(|(_, name)| name.clone()).collect();
                 if style.namespaces {
                     header.insert(0, "NAMESPACE".into());
@@ -53,12 +53,12 @@ impl Table {
                     header.push("LABELS".into());
                 }
                 self.lines.push(header);
-                self.headed = true;
+                self.has_header = true;
             }
         }
         for row in table["rows"].as_array().into_iter().flatten() {
             let metadata = &row["object"]["metadata"];
-            let mut cells: Vec<String> = self.columns.iter().map(|(at, _)| cell(&row["cells"][*at])).collect();
+            let mut cells: Vec<String> = self.columns.iter().map(|(index, _)| format_cell(&row["cells"][*index])).collect();
             if let (Some(prefix), Some(name)) = (&style.name_prefix, cells.first_mut()) {
                 *name = format!("{prefix}/{name}");
             }
@@ -66,19 +66,19 @@ impl Table {
                 cells.insert(0, metadata["namespace"].as_str().unwrap_or_default().to_string());
             }
             if style.labels {
-                cells.push(labels(&metadata["labels"]));
+                cells.push(format_labels(&metadata["labels"]));
             }
             self.lines.push(cells);
         }
     }
 
-    /// Rows that were added and not yet printed, header lines included.
+    /// Returns `true` if no lines are waiting to be printed.
     #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.lines.is_empty()
     }
 
-    /// The lines since the last call.
+    /// Renders the lines added since the last call.
     pub fn print(&mut self) -> String {
         let lines = std::mem::take(&mut self.lines);
         for line in &lines {
@@ -89,10 +89,10 @@ impl Table {
         }
         let mut out = String::new();
         for line in lines {
-            for (at, cell) in line.iter().enumerate() {
+            for (index, cell) in line.iter().enumerate() {
                 out.push_str(cell);
-                if at + 1 < line.len() {
-                    out.extend(std::iter::repeat_n(' ', self.widths[at] + PADDING - cell.chars().count()));
+                if index + 1 < line.len() {
+                    out.extend(std::iter::repeat_n(' ', self.widths[index] + PADDING - cell.chars().count()));
                 }
             }
             out.push('\n');
@@ -101,7 +101,7 @@ impl Table {
     }
 }
 
-fn cell(value: &Value) -> String {
+fn format_cell(value: &Value) -> String {
     match value {
         Value::String(text) => text.replace(['\n', '\t'], " "),
         Value::Bool(true) => "True".into(),
@@ -111,15 +111,15 @@ fn cell(value: &Value) -> String {
     }
 }
 
-/// `a=b,c=d` in alphabetical order, or `<none>`.
-pub fn labels(labels: &Value) -> String {
+/// Formats labels as sorted `a=b,c=d` pairs, or `<none>`.
+pub fn format_labels(labels: &Value) -> String {
     let mut pairs: Vec<String> =
         labels.as_object().into_iter().flatten().map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default())).collect();
     pairs.sort();
     if pairs.is_empty() { "<none>".into() } else { pairs.join(",") }
 }
 
-/// A Table made of plain objects, for servers that answer with a list: names and ages only.
+/// Builds a Table of names and ages, for servers that do not return Tables.
 pub fn from_objects(objects: &[Value], now: jiff::Timestamp) -> Value {
     let rows: Vec<Value> = objects
         .iter()
@@ -131,10 +131,10 @@ pub fn from_objects(objects: &[Value], now: jiff::Timestamp) -> Value {
     serde_json::json!({"columnDefinitions": [{"name": "Name", "priority": 0}, {"name": "Age", "priority": 0}], "rows": rows})
 }
 
-/// The time since an RFC 3339 text, in short form; `<unknown>` when it is none.
+/// Formats the time since an RFC 3339 timestamp, or `<unknown>` if it is invalid.
 pub fn age(time: &Value, now: jiff::Timestamp) -> String {
     match time.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok()) {
-        Some(time) => piecework_api::duration::human(now.as_second() - time.as_second()),
+        Some(time) => piecework_api::duration::format_human(now.as_second() - time.as_second()),
         None => "<unknown>".into(),
     }
 }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn styles() {
+    fn applies_styles() {
         for (style, expected) in [
             (
                 Style::default(),
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_goes_on_in_the_same_columns() {
+    fn keeps_column_widths_between_prints() {
         let mut table = Table::default();
         table.add(&jobs(), &Style::default());
         table.print();
@@ -185,8 +185,8 @@ mod tests {
     }
 
     #[test]
-    fn ages() {
-        let now: jiff::Timestamp = "2024-01-02T00:00:00Z".parse().expect("a time");
+    fn formats_ages() {
+        let now: jiff::Timestamp = "2024-01-02T00:00:00Z".parse().expect("valid timestamp");
         for (time, expected) in [(json!("2024-01-01T23:58:55Z"), "65s"), (json!(null), "<unknown>"), (json!("x"), "<unknown>")] {
             assert_eq!(age(&time, now), expected);
         }

@@ -1,17 +1,15 @@
-//! Objects as YAML in kubectl's shape: keys sorted, lists not indented, strings quoted only where another reader could mistake them.
-//!
-//! In: JSON values. Out: YAML text. Never: aliases, tags, folded text.
+//! YAML output in kubectl's format: sorted keys, unindented lists and quotes only where needed.
 
 use serde_json::Value;
 
-/// The whole document, ending with a newline.
+/// Formats `value` as a YAML document with a trailing newline.
 pub fn print(value: &Value) -> String {
     let mut out = String::new();
     match value {
-        Value::Object(map) if !map.is_empty() => object(map, 0, false, &mut out),
-        Value::Array(items) if !items.is_empty() => array(items, 0, &mut out),
+        Value::Object(map) if !map.is_empty() => write_object(map, 0, false, &mut out),
+        Value::Array(items) if !items.is_empty() => write_array(items, 0, &mut out),
         other => {
-            scalar(other, 0, &mut out);
+            write_scalar(other, 0, &mut out);
         }
     }
     out
@@ -21,55 +19,55 @@ fn indent(depth: usize, out: &mut String) {
     out.extend(std::iter::repeat_n("  ", depth));
 }
 
-/// `inline`: the first key continues a line (after `- `).
-fn object(map: &serde_json::Map<String, Value>, depth: usize, mut inline: bool, out: &mut String) {
+/// Writes a mapping. If `inline` is set, the first key continues the current line after `- `.
+fn write_object(map: &serde_json::Map<String, Value>, depth: usize, mut inline: bool, out: &mut String) {
     let mut keys: Vec<_> = map.iter().collect();
     keys.sort_by(|a, b| a.0.cmp(b.0));
     for (key, value) in keys {
         if !std::mem::take(&mut inline) {
             indent(depth, out);
         }
-        out.push_str(&word(key));
+        out.push_str(&quote_if_needed(key));
         out.push(':');
         match value {
             Value::Object(map) if !map.is_empty() => {
                 out.push('\n');
-                object(map, depth + 1, false, out);
+                write_object(map, depth + 1, false, out);
             }
-            // Lists stand at the depth of their key.
+            // Lists have the same indentation as their key.
             Value::Array(items) if !items.is_empty() => {
                 out.push('\n');
-                array(items, depth, out);
+                write_array(items, depth, out);
             }
             other => {
                 out.push(' ');
-                scalar(other, depth + 1, out);
+                write_scalar(other, depth + 1, out);
             }
         }
     }
 }
 
-fn array(items: &[Value], depth: usize, out: &mut String) {
+fn write_array(items: &[Value], depth: usize, out: &mut String) {
     for item in items {
         indent(depth, out);
         out.push_str("- ");
         match item {
-            Value::Object(map) if !map.is_empty() => object(map, depth + 1, true, out),
+            Value::Object(map) if !map.is_empty() => write_object(map, depth + 1, true, out),
             Value::Array(inner) if !inner.is_empty() => {
                 let mut nested = String::new();
-                array(inner, depth + 1, &mut nested);
+                write_array(inner, depth + 1, &mut nested);
                 out.push_str(nested.trim_start_matches(' '));
             }
-            other => scalar(other, depth + 1, out),
+            other => write_scalar(other, depth + 1, out),
         }
     }
 }
 
-fn scalar(value: &Value, depth: usize, out: &mut String) {
+fn write_scalar(value: &Value, depth: usize, out: &mut String) {
     match value {
-        Value::String(text) if is_block(text) => block(text, depth, out),
+        Value::String(text) if is_block(text) => write_block(text, depth, out),
         Value::String(text) => {
-            out.push_str(&word(text));
+            out.push_str(&quote_if_needed(text));
             out.push('\n');
         }
         Value::Object(_) => out.push_str("{}\n"),
@@ -81,7 +79,7 @@ fn scalar(value: &Value, depth: usize, out: &mut String) {
     }
 }
 
-/// Several lines of ordinary characters are printed as a literal block.
+/// Returns `true` if `text` is multi-line and can be written as a literal block.
 fn is_block(text: &str) -> bool {
     let body = text.trim_end_matches('\n');
     text.contains('\n')
@@ -93,7 +91,7 @@ fn is_block(text: &str) -> bool {
         && body.lines().all(|line| !line.trim().is_empty() || line.is_empty())
 }
 
-fn block(text: &str, depth: usize, out: &mut String) {
+fn write_block(text: &str, depth: usize, out: &mut String) {
     let body = text.trim_end_matches('\n');
     out.push('|');
     match text.len() - body.len() {
@@ -112,9 +110,9 @@ fn block(text: &str, depth: usize, out: &mut String) {
     out.extend(std::iter::repeat_n('\n', (text.len() - body.len()).saturating_sub(1)));
 }
 
-/// A string as it is where that is safe for YAML 1.1 and 1.2 readers, else in double quotes.
-fn word(text: &str) -> String {
-    if is_plain(text) { text.to_string() } else { quoted(text) }
+/// Quotes `text` unless it is a plain string in both YAML 1.1 and 1.2.
+fn quote_if_needed(text: &str) -> String {
+    if is_plain(text) { text.to_string() } else { quote(text) }
 }
 
 fn is_plain(text: &str) -> bool {
@@ -137,7 +135,7 @@ fn is_plain(text: &str) -> bool {
         && !text.starts_with('.')
 }
 
-fn quoted(text: &str) -> String {
+fn quote(text: &str) -> String {
     let mut out = String::from('"');
     for c in text.chars() {
         match c {
@@ -164,7 +162,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn shapes() {
+    fn formats_values() {
         for (value, expected) in [
             (json!({"b": 1, "a": "x"}), "a: x\nb: 1\n"),
             (json!({"m": {"k": [1, {"x": "a", "z": []}]}, "e": {}}), "e: {}\nm:\n  k:\n  - 1\n  - x: a\n    z: []\n"),
@@ -204,7 +202,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_printed_reads_back(value in value()) {
+        fn output_round_trips(value in value()) {
             let text = print(&json!({"x": value}));
             let read: Value = serde_saphyr::from_str(&text).map_err(|e| TestCaseError::fail(format!("{text}\n{e}")))?;
             prop_assert_eq!(read, json!({"x": value}), "{}", text);

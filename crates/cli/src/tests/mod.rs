@@ -1,6 +1,6 @@
-//! The verbs against a real API server in this process: its router, an embedded store, no sockets.
+//! Tests the commands against an in-process API server with an embedded store.
 //!
-//! In: command lines. Out: what a user would see. Never: a container; the tests play controller and node agent themselves.
+//! No containers run. The tests simulate the controllers and the node agent.
 #![allow(clippy::unwrap_used)]
 
 mod objects;
@@ -22,7 +22,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-/// Bytes that a test can read back.
+/// A writer that captures output.
 #[derive(Clone, Default)]
 pub struct Buffer(Arc<Mutex<Vec<u8>>>, Arc<tokio::sync::Notify>);
 
@@ -33,7 +33,7 @@ impl Buffer {
 }
 
 impl Buffer {
-    /// Resolves when something was written since the last time.
+    /// Waits for the next write.
     pub async fn written(&self) {
         self.1.notified().await;
     }
@@ -51,8 +51,8 @@ impl Write for Buffer {
     }
 }
 
-/// The Pod that prints a single line, too long to be read at once.
-pub const LONG: &str = "long";
+/// The name of a Pod whose log is a single line longer than `MAX_LOG_LINE_BYTES`.
+pub const LONG_LINE_POD: &str = "long";
 
 pub fn long_line() -> String {
     "0123456789".repeat(MAX_LOG_LINE_BYTES / 4) + "\n"
@@ -64,34 +64,34 @@ struct Command {
     verb: Verb,
 }
 
-pub struct House {
+pub struct TestServer {
     pub context: Context,
     pub out: Buffer,
     pub err: Buffer,
-    /// The same server for the parts that a test plays itself.
+    /// Direct API access for simulating other components.
     pub server: Server,
     directory: tempfile::TempDir,
-    /// How many watches were opened so far.
+    /// The number of watches opened so far.
     watches: tokio::sync::watch::Sender<usize>,
 }
 
-/// What a verb did.
+/// The exit code and output of a command.
 #[derive(Debug)]
-pub struct Done {
+pub struct CommandOutput {
     pub code: u8,
     pub out: String,
     pub err: String,
 }
 
-/// The log of a container in these tests: two lines that say whose it is, or a long one.
+/// Serves a fake log that echoes the Pod name and query, or one long line.
 async fn log(Path((_, pod)): Path<(String, String)>, axum::extract::RawQuery(query): axum::extract::RawQuery) -> String {
-    if pod == LONG {
+    if pod == LONG_LINE_POD {
         return long_line();
     }
     format!("first line of {pod}\nquery {}\n", query.unwrap_or_default())
 }
 
-impl House {
+impl TestServer {
     pub async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
@@ -104,7 +104,7 @@ impl House {
         };
         let api = ApiServer::new(options).await.unwrap();
         let admin = api.in_process(Identity::new("admin", &["system:masters"]));
-        // No node is there: its logs are played here.
+        // There is no node, so serve fake logs.
         let router: Router = Router::new().route("/api/v1/namespaces/{namespace}/pods/{pod}/log", get(log)).fallback_service(admin);
         let watches = tokio::sync::watch::Sender::new(0);
         let opened = watches.clone();
@@ -128,31 +128,31 @@ impl House {
     }
 
     /// Runs a command line split at spaces.
-    pub async fn run(&self, line: &str) -> Done {
+    pub async fn run(&self, line: &str) -> CommandOutput {
         let command = Command::try_parse_from(std::iter::once("piecework").chain(line.split(' '))).unwrap();
-        let code = crate::run_in(&self.context, command.verb).await;
-        Done { code, out: self.out.take(), err: self.err.take() }
+        let code = crate::run_with_context(&self.context, command.verb).await;
+        CommandOutput { code, out: self.out.take(), err: self.err.take() }
     }
 
-    /// Runs it, expects success, returns what was printed.
-    pub async fn ok(&self, line: &str) -> String {
-        let done = self.run(line).await;
-        assert_eq!(done.code, 0, "{line}: {done:?}");
-        done.out
+    /// Runs a command, asserts that it succeeds and returns stdout.
+    pub async fn run_ok(&self, line: &str) -> String {
+        let output = self.run(line).await;
+        assert_eq!(output.code, 0, "{line}: {output:?}");
+        output.out
     }
 
-    /// Runs a verb; once it has opened a watch, does what it waits for.
-    pub async fn run_while(&self, line: &str, then: impl Future<Output = ()>) -> Done {
+    /// Runs a command, and runs `action` once the command has opened a watch.
+    pub async fn run_while(&self, line: &str, action: impl Future<Output = ()>) -> CommandOutput {
         let mut watches = self.watches.subscribe();
         let before = *watches.borrow();
         let act = async {
             watches.wait_for(|count| *count > before).await.unwrap();
-            then.await;
+            action.await;
         };
         tokio::join!(self.run(line), act).0
     }
 
-    /// Writes a manifest; its path.
+    /// Writes a manifest file and returns its path.
     pub fn manifest(&self, name: &str, text: &str) -> String {
         let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
@@ -163,22 +163,22 @@ impl House {
         self.manifest("pi.yaml", include_str!("../../../../examples/pi.yaml"))
     }
 
-    /// Plays the Job controller: one Pod for a Job, with the template's labels.
-    pub async fn make_pod(&self, job: &Value, name: &str) -> Value {
+    /// Creates a Pod from the Job's template, as the Job controller would.
+    pub async fn create_pod(&self, job: &Value, name: &str) -> Value {
         let template = &job["spec"]["template"];
         let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": job["metadata"]["name"], "uid": job["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true});
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": template["metadata"]["labels"], "ownerReferences": [owner]}, "spec": template["spec"]});
         self.server.post("/api/v1/namespaces/default/pods", &pod).await.unwrap()
     }
 
-    /// Plays the node agent: the Pod's phase and its one container's state.
+    /// Sets the Pod's phase and container state, as the node agent would.
     pub async fn set_pod(&self, name: &str, phase: &str, state: Value) {
         let status = json!({"status": {"phase": phase, "containerStatuses": [
             {"name": "pi", "image": "perl", "imageID": "sha256:0", "ready": false, "restartCount": 0, "state": state}]}});
         self.server.merge_patch(&format!("/api/v1/namespaces/default/pods/{name}/status"), &status).await.unwrap();
     }
 
-    /// Plays the Job controller: the Job's status.
+    /// Sets the Job's status, as the Job controller would.
     pub async fn set_job(&self, name: &str, status: Value) {
         self.server
             .merge_patch(&format!("/apis/batch/v1/namespaces/default/jobs/{name}/status"), &json!({"status": status}))
@@ -188,16 +188,16 @@ impl House {
 
     /// Status of a Job that completed with one Pod.
     pub fn completed() -> Value {
-        let at = "2026-01-01T00:00:00Z";
-        json!({"startTime": at, "completionTime": at, "succeeded": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [
-            {"type": "SuccessCriteriaMet", "status": "True", "reason": "CompletionsReached", "lastProbeTime": at, "lastTransitionTime": at},
-            {"type": "Complete", "status": "True", "reason": "CompletionsReached", "lastProbeTime": at, "lastTransitionTime": at}]})
+        let timestamp = "2026-01-01T00:00:00Z";
+        json!({"startTime": timestamp, "completionTime": timestamp, "succeeded": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [
+            {"type": "SuccessCriteriaMet", "status": "True", "reason": "CompletionsReached", "lastProbeTime": timestamp, "lastTransitionTime": timestamp},
+            {"type": "Complete", "status": "True", "reason": "CompletionsReached", "lastProbeTime": timestamp, "lastTransitionTime": timestamp}]})
     }
 
     /// Status of a Job that failed.
     pub fn failed() -> Value {
-        let at = "2026-01-01T00:00:00Z";
-        let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "BackoffLimitExceeded", "message": "Job has reached the specified backoff limit", "lastProbeTime": at, "lastTransitionTime": at});
-        json!({"startTime": at, "failed": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [condition("FailureTarget"), condition("Failed")]})
+        let timestamp = "2026-01-01T00:00:00Z";
+        let condition = |kind: &str| json!({"type": kind, "status": "True", "reason": "BackoffLimitExceeded", "message": "Job has reached the specified backoff limit", "lastProbeTime": timestamp, "lastTransitionTime": timestamp});
+        json!({"startTime": timestamp, "failed": 1, "ready": 0, "terminating": 0, "uncountedTerminatedPods": {}, "conditions": [condition("FailureTarget"), condition("Failed")]})
     }
 }

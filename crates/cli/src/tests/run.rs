@@ -1,22 +1,22 @@
-//! `run`: outcomes, logs, refusals, interrupts. The test plays controller and node agent.
+//! Tests for the outcomes, logs, errors and interrupts of `run`.
 
-use super::{Done, House, LONG, long_line};
-use crate::commands::run::{Request, run_in};
-use crate::limits::{CLEARING_UP_TIMEOUT, INTERRUPT_TIMEOUT};
+use super::{CommandOutput, TestServer, LONG_LINE_POD, long_line};
+use crate::commands::run::{Request, run_with_context};
+use crate::limits::{CLEANUP_TIMEOUT, INTERRUPT_TIMEOUT};
 use crate::watcher::{Change, follow};
 use futures::{StreamExt, stream::once};
 use serde_json::{Value, json};
 use std::{future::pending, pin::pin};
 
-async fn run(house: &House, file: String, interrupted: impl Future<Output = ()>) -> Done {
-    let request = Request { file, namespace: "default".into(), is_own_server: false };
-    let code = run_in(&house.context, request, once(interrupted)).await;
-    Done { code, out: house.out.take(), err: house.err.take() }
+async fn run(harness: &TestServer, file: String, interrupted: impl Future<Output = ()>) -> CommandOutput {
+    let request = Request { file, namespace: "default".into(), is_ephemeral_server: false };
+    let code = run_with_context(&harness.context, request, once(interrupted)).await;
+    CommandOutput { code, out: harness.out.take(), err: harness.err.take() }
 }
 
-/// The first Job that appears.
-async fn job(house: &House) -> Value {
-    let mut changes = pin!(follow(&house.server, "/apis/batch/v1/jobs"));
+/// Waits for a Job to exist and returns it.
+async fn wait_for_job(harness: &TestServer) -> Value {
+    let mut changes = pin!(follow(&harness.server, "/apis/batch/v1/jobs"));
     loop {
         match changes.next().await.unwrap().unwrap() {
             Change::Listed(jobs) if !jobs.is_empty() => return jobs[0].clone(),
@@ -26,169 +26,169 @@ async fn job(house: &House) -> Value {
     }
 }
 
-fn ended(code: i64) -> Value {
+fn terminated(code: i64) -> Value {
     let at = "2026-01-01T00:00:00Z";
     json!({"terminated": {"exitCode": code, "reason": if code == 0 { "Completed" } else { "Error" }, "startedAt": at, "finishedAt": at}})
 }
 
 #[tokio::test]
-async fn a_job_that_completes() {
-    let house = House::new().await;
+async fn prints_logs_of_completed_job() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
-        // Somebody else's, with the same labels.
+        let job = wait_for_job(&harness).await;
+        // An unrelated Pod with the same labels.
         let mut other = job.clone();
         other["metadata"]["uid"] = json!("other");
-        house.make_pod(&other, "foreign").await;
-        house.set_pod("foreign", "Succeeded", ended(0)).await;
-        house.make_pod(&job, "pi-1").await;
-        house.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
-        house.set_pod("pi-1", "Succeeded", ended(0)).await;
-        house.set_job("pi", House::completed()).await;
+        harness.create_pod(&other, "foreign").await;
+        harness.set_pod("foreign", "Succeeded", terminated(0)).await;
+        harness.create_pod(&job, "pi-1").await;
+        harness.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
+        harness.set_pod("pi-1", "Succeeded", terminated(0)).await;
+        harness.set_job("pi", TestServer::completed()).await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
-    assert_eq!(done.code, 0, "{done:?}");
-    // One Pod: its lines as they are, once.
-    assert_eq!(done.out, "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n");
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    assert_eq!(output.code, 0, "{output:?}");
+    // A single Pod's lines are printed once, without a prefix.
+    assert_eq!(output.out, "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true\n");
     assert!(
-        done.err.contains("job.batch/pi created\n")
-            && done.err.contains("1/1 succeeded")
-            && done.err.contains("job.batch/pi complete after"),
+        output.err.contains("job.batch/pi created\n")
+            && output.err.contains("1/1 succeeded")
+            && output.err.contains("job.batch/pi complete after"),
         "{}",
-        done.err
+        output.err
     );
 }
 
 #[tokio::test]
-async fn a_job_lives_until_it_is_printed() {
-    let house = House::new().await;
+async fn extends_and_restores_short_ttl() {
+    let harness = TestServer::new().await;
     let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  ttlSecondsAfterFinished: 0\n", 1);
     let controller = async {
-        assert_eq!(job(&house).await["spec"]["ttlSecondsAfterFinished"], 3600);
-        house.set_job("pi", House::completed()).await;
+        assert_eq!(wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"], 3600);
+        harness.set_job("pi", TestServer::completed()).await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.manifest("short.yaml", &manifest), pending()), controller);
-    assert_eq!((done.code, &job(&house).await["spec"]["ttlSecondsAfterFinished"]), (0, &json!(0)), "{done:?}");
+    let (output, ()) = tokio::join!(run(&harness, harness.manifest("short.yaml", &manifest), pending()), controller);
+    assert_eq!((output.code, &wait_for_job(&harness).await["spec"]["ttlSecondsAfterFinished"]), (0, &json!(0)), "{output:?}");
 }
 
 #[tokio::test]
-async fn a_long_line_stays_whole_for_the_program_that_reads_it() {
-    let house = House::new().await;
+async fn does_not_split_long_lines_when_piped() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
-        house.make_pod(&job, LONG).await;
-        house.set_pod(LONG, "Succeeded", ended(0)).await;
-        house.set_job("pi", House::completed()).await;
+        let job = wait_for_job(&harness).await;
+        harness.create_pod(&job, LONG_LINE_POD).await;
+        harness.set_pod(LONG_LINE_POD, "Succeeded", terminated(0)).await;
+        harness.set_job("pi", TestServer::completed()).await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
-    assert!(done.code == 0 && done.out == long_line(), "{} lines of {} bytes", done.out.lines().count(), done.out.len());
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    assert!(output.code == 0 && output.out == long_line(), "{} lines of {} bytes", output.out.lines().count(), output.out.len());
 }
 
 #[tokio::test]
-async fn a_job_that_fails_says_why() {
-    let house = House::new().await;
+async fn reports_job_failure() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
-        house.make_pod(&job, "pi-1").await;
-        house.set_pod("pi-1", "Failed", ended(3)).await;
-        house.set_job("pi", House::failed()).await;
+        let job = wait_for_job(&harness).await;
+        harness.create_pod(&job, "pi-1").await;
+        harness.set_pod("pi-1", "Failed", terminated(3)).await;
+        harness.set_job("pi", TestServer::failed()).await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
-    assert_eq!(done.code, 1, "{done:?}");
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    assert_eq!(output.code, 1, "{output:?}");
     for part in [
         "job.batch/pi failed: BackoffLimitExceeded: Job has reached the specified backoff limit\n",
-        "pod/pi-1, container pi: exit code 3 (Error); its last lines:\n  first line of pi-1\n",
+        "pod/pi-1, container pi: exit code 3 (Error); last log lines:\n  first line of pi-1\n",
     ] {
-        assert!(done.err.contains(part), "{part}\n{}", done.err);
+        assert!(output.err.contains(part), "{part}\n{}", output.err);
     }
 }
 
 #[tokio::test]
-async fn retries_have_names_before_their_lines() {
-    let house = House::new().await;
+async fn prefixes_logs_of_retries() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
+        let job = wait_for_job(&harness).await;
         for (name, code) in [("pi-1", 1), ("pi-2", 0)] {
-            house.make_pod(&job, name).await;
-            house.set_pod(name, if code == 0 { "Succeeded" } else { "Failed" }, ended(code)).await;
+            harness.create_pod(&job, name).await;
+            harness.set_pod(name, if code == 0 { "Succeeded" } else { "Failed" }, terminated(code)).await;
         }
-        house.set_job("pi", House::completed()).await;
+        harness.set_job("pi", TestServer::completed()).await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
-    assert_eq!(done.code, 0, "{done:?}");
-    assert!(done.out.contains("[pi-2/pi] first line of pi-2\n"), "{}", done.out);
-    assert_eq!(done.out.lines().count(), 4, "{}", done.out);
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    assert_eq!(output.code, 0, "{output:?}");
+    assert!(output.out.contains("[pi-2/pi] first line of pi-2\n"), "{}", output.out);
+    assert_eq!(output.out.lines().count(), 4, "{}", output.out);
 }
 
 #[tokio::test]
-async fn an_image_that_cannot_be_had_is_told_once() {
-    let house = House::new().await;
+async fn reports_image_pull_error_once() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
-        house.make_pod(&job, "pi-1").await;
+        let job = wait_for_job(&harness).await;
+        harness.create_pod(&job, "pi-1").await;
         for reason in ["ErrImagePull", "ImagePullBackOff", "ErrImagePull"] {
-            house.set_pod("pi-1", "Pending", json!({"waiting": {"reason": reason, "message": "the registry cannot be reached"}})).await;
+            harness.set_pod("pi-1", "Pending", json!({"waiting": {"reason": reason, "message": "the registry cannot be reached"}})).await;
         }
-        house.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        harness.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), pending()), controller);
-    assert_eq!(done.code, 1, "{done:?}");
-    assert_eq!(done.err.matches("cannot start").count(), 1, "{}", done.err);
-    assert_eq!(done.err.matches("waiting for an image: ").count(), 1, "{}", done.err);
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), pending()), controller);
+    assert_eq!(output.code, 1, "{output:?}");
+    assert_eq!(output.err.matches("cannot start").count(), 1, "{}", output.err);
+    assert_eq!(output.err.matches("waiting for an image: ").count(), 1, "{}", output.err);
     assert!(
-        done.err.contains(": the registry cannot be reached\n") && done.err.contains("job.batch/pi was deleted before it ended\n"),
+        output.err.contains(": the registry cannot be reached\n") && output.err.contains("job.batch/pi was deleted before it finished\n"),
         "{}",
-        done.err
+        output.err
     );
 }
 
 #[tokio::test]
-async fn a_suspended_job_says_what_it_waits_for() {
-    let house = House::new().await;
+async fn reports_suspended_job() {
+    let harness = TestServer::new().await;
     let manifest = include_str!("../../../../examples/pi.yaml").replacen("\nspec:\n", "\nspec:\n  suspend: true\n", 1);
     let controller = async {
-        let mut told = String::new();
-        while !told.contains("suspended, 0 active") {
-            house.err.written().await;
-            told += &house.err.take();
+        let mut stderr = String::new();
+        while !stderr.contains("suspended, 0 active") {
+            harness.err.written().await;
+            stderr += &harness.err.take();
         }
-        house.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
-        told
+        harness.server.delete("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        stderr
     };
-    let (done, told) = tokio::join!(run(&house, house.manifest("held.yaml", &manifest), pending()), controller);
-    let told = told + &done.err;
-    assert_eq!((done.code, told.matches("job.batch/pi is suspended: waiting until").count()), (1, 1), "{told}");
+    let (output, stderr) = tokio::join!(run(&harness, harness.manifest("held.yaml", &manifest), pending()), controller);
+    let stderr = stderr + &output.err;
+    assert_eq!((output.code, stderr.matches("job.batch/pi is suspended: waiting until").count()), (1, 1), "{stderr}");
 }
 
 #[tokio::test]
-async fn what_keeps_pods_from_being_created_is_told_once() {
-    let house = House::new().await;
+async fn reports_pod_creation_error_once() {
+    let harness = TestServer::new().await;
     let controller = async {
-        let job = job(&house).await;
+        let job = wait_for_job(&harness).await;
         for name in ["a", "b"] {
-            let about = json!({"kind": "Job", "namespace": "etl", "name": "pi", "uid": job["metadata"]["uid"]});
-            let event = json!({"metadata": {"name": name}, "involvedObject": about, "type": "Warning", "reason": "FailedCreate",
+            let involved_object = json!({"kind": "Job", "namespace": "etl", "name": "pi", "uid": job["metadata"]["uid"]});
+            let event = json!({"metadata": {"name": name}, "involvedObject": involved_object, "type": "Warning", "reason": "FailedCreate",
                 "message": "Error creating: no such account"});
-            house.server.post("/api/v1/namespaces/etl/events", &event).await.unwrap();
+            harness.server.post("/api/v1/namespaces/etl/events", &event).await.unwrap();
         }
-        let mut told = String::new();
-        while !told.contains("no such account") {
-            house.err.written().await;
-            told += &house.err.take();
+        let mut stderr = String::new();
+        while !stderr.contains("no such account") {
+            harness.err.written().await;
+            stderr += &harness.err.take();
         }
-        house.server.delete("/apis/batch/v1/namespaces/etl/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
-        told
+        harness.server.delete("/apis/batch/v1/namespaces/etl/jobs/pi", &json!({"propagationPolicy": "Background"})).await.unwrap();
+        stderr
     };
     let manifest = include_str!("../../../../examples/pi.yaml").replacen("name: pi\n", "name: pi\n  namespace: etl\n", 1);
-    let request = Request { file: house.manifest("etl.yaml", &manifest), namespace: "default".into(), is_own_server: true };
-    let (code, told) = tokio::join!(run_in(&house.context, request, futures::stream::pending()), controller);
-    let told = told + &house.err.take();
-    assert_eq!((code, told.matches("job.batch/pi cannot create a Pod yet: Error creating: no such account\n").count()), (1, 1), "{told}");
+    let request = Request { file: harness.manifest("etl.yaml", &manifest), namespace: "default".into(), is_ephemeral_server: true };
+    let (code, stderr) = tokio::join!(run_with_context(&harness.context, request, futures::stream::pending()), controller);
+    let stderr = stderr + &harness.err.take();
+    assert_eq!((code, stderr.matches("job.batch/pi cannot create a Pod yet: Error creating: no such account\n").count()), (1, 1), "{stderr}");
 }
 
 #[tokio::test]
-async fn refusals_exit_with_2_and_leave_no_job() {
-    let house = House::new().await;
+async fn rejected_manifest_exits_with_2_and_rolls_back() {
+    let harness = TestServer::new().await;
     let bad = "apiVersion: batch/v1\nkind: Job\nmetadata: {name: bad}\nspec: {parallelism: -1, template: {spec: {restartPolicy: Always, containers: [{name: c, image: i}]}}}\n";
     let good = include_str!("../../../../examples/pi.yaml");
     for (name, text, expected) in [
@@ -199,90 +199,90 @@ async fn refusals_exit_with_2_and_leave_no_job() {
         ),
         ("the second is invalid", format!("{good}\n---\n{bad}"), vec!["job.batch/pi created", "spec.parallelism"]),
         ("unknown field", good.replace("backoffLimit", "backOffLimit"), vec!["backOffLimit"]),
-        ("no Job", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\n".into(), vec!["there is no Job in the manifest but ConfigMap"]),
+        ("no Job", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\n".into(), vec!["the manifest contains no Job (found ConfigMap)"]),
         ("not YAML", "a: [".into(), vec!["not valid YAML"]),
         ("no such namespace", good.replacen("name: pi\n", "name: pi\n  namespace: none\n", 1), vec!["namespaces \"none\" not found"]),
     ] {
-        let path = house.manifest("m.yaml", &text);
-        let done = run(&house, path, pending()).await;
-        assert_eq!((done.code, done.out.as_str()), (2, ""), "{name}: {done:?}");
+        let path = harness.manifest("m.yaml", &text);
+        let output = run(&harness, path, pending()).await;
+        assert_eq!((output.code, output.out.as_str()), (2, ""), "{name}: {output:?}");
         for part in expected {
-            assert!(done.err.contains(part), "{name}: {part}\n{}", done.err);
+            assert!(output.err.contains(part), "{name}: {part}\n{}", output.err);
         }
-        // No garbage collector runs here, so a withdrawn Job waits for one: release it.
-        for job in house.ok("get jobs -o name").await.lines() {
-            let deleting = house.ok(&format!("get {} -o jsonpath={{.metadata.deletionTimestamp}}", job.replace(".batch", ""))).await;
-            assert!(!deleting.is_empty(), "{name}: {job} was left");
-            house
+        // No garbage collector is running, so remove the finalizer of a rolled-back Job.
+        for job in harness.run_ok("get jobs -o name").await.lines() {
+            let deleting = harness.run_ok(&format!("get {} -o jsonpath={{.metadata.deletionTimestamp}}", job.replace(".batch", ""))).await;
+            assert!(!deleting.is_empty(), "{name}: {job} was not deleted");
+            harness
                 .server
                 .merge_patch("/apis/batch/v1/namespaces/default/jobs/pi", &json!({"metadata": {"finalizers": null}}))
                 .await
                 .unwrap();
         }
     }
-    house.ok(&format!("apply -f {}", house.pi())).await;
-    let done = run(&house, house.pi(), pending()).await;
-    assert!(done.code == 2 && done.err.contains("already exists; delete it first"), "{done:?}");
-    assert_eq!(house.ok("get jobs -o name").await, "job.batch/pi\n", "the Job that was there before stays");
-    let done = run(&house, "/nonexistent/pi.yaml".into(), pending()).await;
-    assert!(done.code == 2 && done.err.contains("/nonexistent/pi.yaml cannot be read"), "{done:?}");
+    harness.run_ok(&format!("apply -f {}", harness.pi())).await;
+    let output = run(&harness, harness.pi(), pending()).await;
+    assert!(output.code == 2 && output.err.contains("already exists; delete it first"), "{output:?}");
+    assert_eq!(harness.run_ok("get jobs -o name").await, "job.batch/pi\n", "the existing Job should be kept");
+    let output = run(&harness, "/nonexistent/pi.yaml".into(), pending()).await;
+    assert!(output.code == 2 && output.err.contains("failed to read manifest /nonexistent/pi.yaml"), "{output:?}");
 }
 
 #[tokio::test]
-async fn an_interrupt_deletes_the_job_and_waits_for_its_pods() {
-    let house = House::new().await;
+async fn interrupt_deletes_job_and_waits_for_pods() {
+    let harness = TestServer::new().await;
     let (interrupt, interrupted) = tokio::sync::oneshot::channel::<()>();
     let controller = async {
-        let job = job(&house).await;
-        house.make_pod(&job, "pi-1").await;
-        house.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
+        let job = wait_for_job(&harness).await;
+        harness.create_pod(&job, "pi-1").await;
+        harness.set_pod("pi-1", "Running", json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})).await;
         interrupt.send(()).unwrap();
-        // The deletion arrives; then the garbage collector's and the agent's part.
+        // Wait for the deletion, then simulate the garbage collector and the node agent.
         let path = "/apis/batch/v1/namespaces/default/jobs";
-        let mut changes = pin!(follow(&house.server, path));
+        let mut changes = pin!(follow(&harness.server, path));
         loop {
             let jobs = match changes.next().await.unwrap().unwrap() {
                 Change::Listed(jobs) => jobs,
                 Change::Changed(job) => vec![job],
-                Change::Deleted(_) => panic!("the Job went before its Pod"),
+                Change::Deleted(_) => panic!("the Job was deleted before its Pod"),
             };
             if jobs.iter().any(|job| job["metadata"]["deletionTimestamp"].is_string()) {
                 break;
             }
         }
-        house.server.delete("/api/v1/namespaces/default/pods/pi-1", &json!({"gracePeriodSeconds": 0})).await.unwrap();
-        house.server.merge_patch(&format!("{path}/pi"), &json!({"metadata": {"finalizers": null}})).await.unwrap();
+        harness.server.delete("/api/v1/namespaces/default/pods/pi-1", &json!({"gracePeriodSeconds": 0})).await.unwrap();
+        harness.server.merge_patch(&format!("{path}/pi"), &json!({"metadata": {"finalizers": null}})).await.unwrap();
     };
     let stop = async {
         let _ = interrupted.await;
     };
-    let (done, ()) = tokio::join!(run(&house, house.pi(), stop), controller);
-    assert_eq!(done.code, 130, "{done:?}");
-    assert_eq!(house.ok("get jobs,pods -o name").await, "");
-    assert!(done.err.ends_with("interrupted\n"), "{}", done.err);
+    let (output, ()) = tokio::join!(run(&harness, harness.pi(), stop), controller);
+    assert_eq!(output.code, 130, "{output:?}");
+    assert_eq!(harness.run_ok("get jobs,pods -o name").await, "");
+    assert!(output.err.ends_with("interrupted\n"), "{}", output.err);
 }
 
 #[tokio::test]
-async fn a_second_interrupt_does_not_wait_long_for_a_job_that_stays() {
-    let house = House::new().await;
-    // No garbage collector runs here.
-    let twice = once(job(&house)).map(drop).chain(once(async { tokio::time::pause() }));
-    let request = Request { file: house.pi(), namespace: "default".into(), is_own_server: false };
-    let begun = tokio::time::Instant::now();
-    assert_eq!(run_in(&house.context, request, twice).await, 130);
-    // The clock is paused: this tells which of the limits has ended the wait.
-    assert!((CLEARING_UP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+async fn second_interrupt_shortens_wait_for_deletion() {
+    let harness = TestServer::new().await;
+    // Without a garbage collector, the deletion never finishes.
+    let interrupts = once(wait_for_job(&harness)).map(drop).chain(once(async { tokio::time::pause() }));
+    let request = Request { file: harness.pi(), namespace: "default".into(), is_ephemeral_server: false };
+    let start = tokio::time::Instant::now();
+    assert_eq!(run_with_context(&harness.context, request, interrupts).await, 130);
+    // With the clock paused, the elapsed time shows which timeout fired.
+    assert!((CLEANUP_TIMEOUT..INTERRUPT_TIMEOUT).contains(&start.elapsed()), "{:?}", start.elapsed());
 }
 
 #[tokio::test]
-async fn an_interrupt_does_not_wait_for_the_manifest() {
-    let house = House::new().await;
-    let pipe = house.directory.path().join("pipe");
+async fn interrupt_does_not_wait_for_manifest() {
+    let harness = TestServer::new().await;
+    let pipe = harness.directory.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     let file = pipe.display().to_string();
-    // Opens when somebody reads, writes nothing, and stays open: its end would be that of the manifest.
+    // Keep the pipe open without writing, so that the reader never sees EOF.
     let writer = std::thread::spawn(move || std::fs::OpenOptions::new().write(true).open(pipe));
-    let done = run(&house, file, tokio::task::yield_now()).await;
-    assert_eq!((done.code, done.err.as_str()), (130, "interrupted\n"), "{done:?}");
+    let output = run(&harness, file, tokio::task::yield_now()).await;
+    assert_eq!((output.code, output.err.as_str()), (130, "interrupted\n"), "{output:?}");
     writer.join().unwrap().unwrap();
 }

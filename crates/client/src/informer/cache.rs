@@ -1,7 +1,7 @@
-//! The informer's cache: objects of one kind by key, with indexes.
+//! The informer's indexed object cache.
 //!
-//! In: lists and watch events, from the informer alone. Out: shared objects in key order, and the deltas each input made.
-//! Never: a half-applied list; readers see it whole.
+//! Only the informer writes to it. A relist is applied atomically, and reads return objects in key
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::ops::Bound;
@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use tokio::sync::SetOnce;
 
-/// What changed for one object. Handlers see it after the cache shows it.
+/// A change to one object. The cache is updated before handlers receive it.
 #[derive(Debug)]
 pub enum Delta<K> {
     Added(Arc<K>),
@@ -19,7 +19,8 @@ pub enum Delta<K> {
         old: Arc<K>,
         new: Arc<K>,
     },
-    /// The state that handlers were told last. The watch event may know more, such as when a Pod was deleted; to handlers that is news.
+    /// The last cached state, which may lack fields of the deletion event such as the deletion
+    /// timestamp.
     Deleted(Arc<K>),
 }
 
@@ -34,7 +35,7 @@ impl<K> Clone for Delta<K> {
 }
 
 impl<K> Delta<K> {
-    /// The object's newest known state.
+    /// Returns the object's latest known state.
     pub fn object(&self) -> &Arc<K> {
         match self {
             Delta::Added(object) | Delta::Deleted(object) => object,
@@ -42,8 +43,8 @@ impl<K> Delta<K> {
         }
     }
 
-    /// The state before and the state after.
-    pub fn sides(&self) -> (Option<&Arc<K>>, Option<&Arc<K>>) {
+    /// Returns the states before and after the change.
+    pub fn old_and_new(&self) -> (Option<&Arc<K>>, Option<&Arc<K>>) {
         match self {
             Delta::Added(new) => (None, Some(new)),
             Delta::Updated { old, new } => (Some(old), Some(new)),
@@ -52,7 +53,7 @@ impl<K> Delta<K> {
     }
 }
 
-/// "namespace/name", or "name" for an object without a namespace.
+/// Returns `namespace/name`, or `name` for a cluster-scoped object.
 pub fn object_key(metadata: &ObjectMeta) -> String {
     let name = metadata.name.as_deref().unwrap_or_default();
     match metadata.namespace.as_deref() {
@@ -77,7 +78,7 @@ impl<K> Index<K> {
     }
 
     fn replace(&mut self, key: &Arc<str>, old: &K, new: &K) {
-        // Most changes move nothing.
+        // Most updates do not affect the index.
         if (self.function)(old) != (self.function)(new) {
             self.remove(key, old);
             self.insert(key, new);
@@ -110,7 +111,8 @@ impl<K> Contents<K> {
 /// A handle to the cache; clones share it. Reads never wait for the network.
 pub struct Cache<K> {
     contents: Arc<RwLock<Contents<K>>>,
-    /// Wakes those who wait in the order in which they came (a `watch` channel would wake them in random order, and runs would not replay).
+    /// `SetOnce` wakes waiters in FIFO order. A `watch` channel's random order would make
+    /// simulations irreproducible.
     synced: Arc<SetOnce<()>>,
 }
 
@@ -139,60 +141,65 @@ impl<K> Cache<K> {
         Cache { contents: Arc::new(RwLock::new(Contents { objects: BTreeMap::new(), indexes: BTreeMap::new() })), synced }
     }
 
-    /// The object named "namespace/name" ("name" without a namespace).
+    /// Returns the object with the given [`object_key`].
     pub fn get(&self, key: &str) -> Option<Arc<K>> {
         self.read().objects.get(key).map(Arc::clone)
     }
 
-    /// All objects in key order.
+    /// Returns all objects in key order.
     pub fn list(&self) -> Vec<Arc<K>> {
         self.read().objects.values().map(Arc::clone).collect()
     }
 
+    /// Returns the number of cached objects.
     pub fn len(&self) -> usize {
         self.read().objects.len()
     }
 
+    /// Returns `true` if the cache has no objects.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The objects for which the index `name` gives `value`, in key order.
+    /// Returns the objects stored under `value` in the index `name`, in key order.
     ///
     /// # Panics
-    /// When no such index was added: an empty answer would look like "no objects" and make controllers create them again.
+    /// Panics if the index does not exist. An empty result would make controllers create
+    /// duplicates.
     pub fn by_index(&self, name: &str, value: &str) -> Vec<Arc<K>> {
         self.by_indexes([(name, value)])
     }
 
-    /// The same for several indexes at one moment: an object that moves from one to another between two calls would be missed, or be there
-    /// twice.
-    pub fn by_indexes<const N: usize>(&self, wanted: [(&str, &str); N]) -> Vec<Arc<K>> {
+    /// Performs several index lookups atomically, so an object that moves between them is neither
+    /// missed nor duplicated.
+    pub fn by_indexes<const N: usize>(&self, lookups: [(&str, &str); N]) -> Vec<Arc<K>> {
         let contents = self.read();
-        let keys = wanted.iter().flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
+        let keys = lookups.iter().flat_map(|(name, value)| contents.index(name).keys.get(*value).into_iter().flatten());
         keys.filter_map(|key| contents.objects.get(key).map(Arc::clone)).collect()
     }
 
-    /// The first of those that `by_index` would find which is also wanted. The others cost nothing.
-    pub fn find_by_index(&self, name: &str, value: &str, wanted: impl Fn(&K) -> bool) -> Option<Arc<K>> {
+    /// Returns the first result of [`Self::by_index`] that matches `predicate`, without collecting
+    /// the rest.
+    pub fn find_by_index(&self, name: &str, value: &str, predicate: impl Fn(&K) -> bool) -> Option<Arc<K>> {
         let contents = self.read();
         let keys = contents.index(name).keys.get(value)?;
-        keys.iter().filter_map(|key| contents.objects.get(key)).find(|object| wanted(object)).map(Arc::clone)
+        keys.iter().filter_map(|key| contents.objects.get(key)).find(|object| predicate(object)).map(Arc::clone)
     }
 
-    /// Whether `by_index` would find anything.
+    /// Returns `true` if [`Self::by_index`] would return any object.
     pub fn any_by_index(&self, name: &str, value: &str) -> bool {
         self.read().index(name).keys.contains_key(value)
     }
 
-    /// The values that begin with `prefix` for which `by_index` would find anything, in order.
+    /// Returns the index values that start with `prefix`, in order.
     pub fn index_values(&self, name: &str, prefix: &str) -> Vec<String> {
         let contents = self.read();
         let from_prefix = contents.index(name).keys.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         from_prefix.map(|(value, _)| value).take_while(|value| value.starts_with(prefix)).cloned().collect()
     }
 
-    /// Resolves when the first list is in the cache and was given to the handlers. Never resolves if the informer is dropped before.
+    /// Waits until the initial list is cached and delivered to handlers. Never resolves if the
+    /// informer is dropped first.
     pub async fn synced(&self) {
         self.synced.wait().await;
     }
@@ -207,18 +214,18 @@ impl<K> Cache<K> {
     }
 }
 
-fn same_version(one: &ObjectMeta, other: &ObjectMeta) -> bool {
-    one.resource_version.is_some() && one.resource_version == other.resource_version
+fn same_version(left: &ObjectMeta, right: &ObjectMeta) -> bool {
+    left.resource_version.is_some() && left.resource_version == right.resource_version
 }
 
 impl<K: Resource> Contents<K> {
     fn put(&mut self, key: String, new: Arc<K>) -> Vec<Delta<K>> {
         let (key, old) = match self.objects.entry(key.into()) {
-            Entry::Occupied(known) if same_version(known.get().meta(), new.meta()) => return Vec::new(),
-            Entry::Occupied(mut known) => (Arc::clone(known.key()), Some(known.insert(Arc::clone(&new)))),
-            Entry::Vacant(place) => {
-                let key = Arc::clone(place.key());
-                place.insert(Arc::clone(&new));
+            Entry::Occupied(cached) if same_version(cached.get().meta(), new.meta()) => return Vec::new(),
+            Entry::Occupied(mut cached) => (Arc::clone(cached.key()), Some(cached.insert(Arc::clone(&new)))),
+            Entry::Vacant(entry) => {
+                let key = Arc::clone(entry.key());
+                entry.insert(Arc::clone(&new));
                 (key, None)
             }
         };
@@ -231,7 +238,7 @@ impl<K: Resource> Contents<K> {
         match old {
             None => vec![Delta::Added(new)],
             Some(old) if old.meta().uid == new.meta().uid => vec![Delta::Updated { old, new }],
-            // The name was given to another object while nobody watched.
+            // The object was recreated while the watch was down.
             Some(old) => vec![Delta::Deleted(old), Delta::Added(new)],
         }
     }
@@ -242,7 +249,7 @@ impl<K: Resource> Contents<K> {
             index.remove(key, &old);
         }
         if self.objects.is_empty() {
-            // A map that was emptied keeps its last node, and with it a page of the busy time.
+            // An emptied `BTreeMap` keeps its root node, which would pin a memory page.
             self.objects.clear();
             self.indexes.values_mut().for_each(|index| index.keys.clear());
         }
@@ -251,18 +258,20 @@ impl<K: Resource> Contents<K> {
 }
 
 impl<K: Resource> Cache<K> {
-    /// The cache's own, if it has this version: or a second list would hold everything twice.
-    pub(super) fn shared(&self, object: K) -> Arc<K> {
-        let known = self.get(&object_key(object.meta())).filter(|known| same_version(known.meta(), object.meta()));
-        known.unwrap_or_else(|| Arc::new(object))
+    /// Reuses the cached object if its version matches, so that a relist does not double memory
+    /// use.
+    pub(super) fn intern(&self, object: K) -> Arc<K> {
+        let cached = self.get(&object_key(object.meta())).filter(|cached| same_version(cached.meta(), object.meta()));
+        cached.unwrap_or_else(|| Arc::new(object))
     }
 
-    /// Makes the cache equal to a whole list; what is missing in it was deleted. Deletes first, then the rest, each in key order.
+    /// Replaces the contents with a full list. Returns deletions first, then other changes, each in
+    /// key order.
     pub(super) fn replace(&self, objects: Vec<Arc<K>>) -> Vec<Delta<K>> {
         let objects: BTreeMap<String, Arc<K>> = objects.into_iter().map(|object| (object_key(object.meta()), object)).collect();
         let mut contents = self.write();
-        let gone: Vec<Arc<str>> = contents.objects.keys().filter(|key| !objects.contains_key(key.as_ref())).cloned().collect();
-        let mut deltas: Vec<Delta<K>> = gone.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
+        let deleted: Vec<Arc<str>> = contents.objects.keys().filter(|key| !objects.contains_key(key.as_ref())).cloned().collect();
+        let mut deltas: Vec<Delta<K>> = deleted.iter().filter_map(|key| contents.remove(key)).map(Delta::Deleted).collect();
         for (key, object) in objects {
             deltas.extend(contents.put(key, object));
         }

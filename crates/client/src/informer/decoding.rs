@@ -6,15 +6,24 @@ use piecework_json::Projection::{self, AllBut, Nothing};
 /// See [`super::Informer::set_decoder`].
 pub type Decoder<K> = fn(&str) -> serde_json::Result<K>;
 
-/// Metadata as informers keep it. Who owns which field takes several times as long to decode as the rest of a Job.
+/// Metadata without `managedFields`, which takes several times longer to decode than the rest of a
+/// Job.
 pub const METADATA: (&str, Projection) = ("metadata", AllBut(&[("managedFields", Nothing)]));
 
-/// At least what is `wanted` of the object. Errors: the text has another shape than the type.
-pub fn decode<K: Codec>(text: &str, wanted: Projection) -> serde_json::Result<K> {
-    K::from_json(wanted.apply(text).as_deref().unwrap_or(text))
+/// Decodes at least the fields selected by `projection`.
+///
+/// # Errors
+///
+/// Fails if `text` is not valid JSON for `K`.
+pub fn decode<K: Codec>(text: &str, projection: Projection) -> serde_json::Result<K> {
+    K::from_json(projection.apply(text).as_deref().unwrap_or(text))
 }
 
-/// The decoder of an informer that was given no other.
-pub fn whole<K: Codec>(text: &str) -> serde_json::Result<K> {
+/// The default decoder, which skips only `managedFields`.
+///
+/// # Errors
+///
+/// Fails if `text` is not valid JSON for `K`.
+pub fn decode_full<K: Codec>(text: &str) -> serde_json::Result<K> {
     if text.contains(r#""managedFields":"#) { decode(text, AllBut(&[METADATA])) } else { K::from_json(text) }
 }

@@ -1,9 +1,8 @@
-//! The events of a watch, from its bytes.
+//! Decodes a watch response, one event per line.
 //!
-//! In: a watch's request. Out: one event for each line of its answer. Never: decodes more of an object than an informer reads.
-//!
-//! kube's `WatchEvent` decodes whole objects also of deletions, and holds a second decoder for every kind, for events that name their type
-//! last, which makes the program larger and its build longer.
+//! kube's `WatchEvent` is not used because it fully decodes deleted objects and instantiates a
+//! second decoder per kind (for events whose type comes last), which increases binary size and
+//! build time.
 
 use std::io::ErrorKind;
 use std::pin::Pin;
@@ -18,37 +17,38 @@ use serde::de::Error as _;
 use serde_json::value::RawValue;
 
 use crate::api::raw::RawApi;
-use crate::metadata_only::Written;
+use crate::metadata_only::StoredVersion;
 
-/// Bytes of room that a watch keeps for its next line.
-const KEPT_LINE_BYTES: usize = 16 << 10;
+/// Line buffer capacity retained between events.
+const RETAINED_LINE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Event<K> {
     /// Added or modified, with the decoder's result.
     Put(K),
     Deleted(Box<ObjectMeta>),
-    /// The resource version that the watch has come to.
+    /// The resource version that the watch has reached.
     Bookmark(Option<String>),
 }
 
-/// A watch that has begun.
+/// An open watch.
 pub(super) struct Events {
-    answer: Pin<Box<dyn AsyncBufRead + Send>>,
+    body: Pin<Box<dyn AsyncBufRead + Send>>,
     line: String,
 }
 
 impl Events {
     pub(super) async fn watch(api: &RawApi, parameters: &WatchParams, version: &str) -> Result<Self, Error> {
         let request = api.build_watch(parameters, version)?;
-        Ok(Events { answer: Box::pin(api.client.request_stream(request).await?), line: String::new() })
+        Ok(Events { body: Box::pin(api.client.request_stream(request).await?), line: String::new() })
     }
 
-    /// None: the watch has ended, perhaps in the middle of a line. An event `ERROR` is `Error::Api`.
+    /// Returns the next event, or `None` when the stream ends, even mid-line. An `ERROR` event
+    /// becomes `Error::Api`.
     pub(super) async fn next<K>(&mut self, mut decoder: impl FnMut(&str) -> serde_json::Result<K>) -> Result<Option<Event<K>>, Error> {
         while self.read_line().await? {
             match decode(self.line.trim_end(), &mut decoder) {
-                // An empty line, or a last one that was cut off.
+                // Skip empty lines and a truncated last line.
                 Err(Error::SerdeError(_)) if self.line.trim().is_empty() || !self.line.ends_with('\n') => {}
                 event => return event.map(Some),
             }
@@ -58,45 +58,45 @@ impl Events {
 
     async fn read_line(&mut self) -> Result<bool, Error> {
         self.line.clear();
-        self.line.shrink_to(KEPT_LINE_BYTES);
-        match self.answer.read_line(&mut self.line).await {
+        self.line.shrink_to(RETAINED_LINE_BYTES);
+        match self.body.read_line(&mut self.line).await {
             Ok(bytes) => Ok(bytes > 0),
-            // Proxies end a watch so.
-            Err(error) if is_cut_off(&error) => Ok(false),
+            // Proxies often close watches abruptly.
+            Err(error) if is_unexpected_eof(&error) => Ok(false),
             Err(error) => Err(Error::ReadEvents(error)),
         }
     }
 }
 
-fn is_cut_off(error: &(dyn std::error::Error + 'static)) -> bool {
+fn is_unexpected_eof(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |error| error.source())
         .any(|cause| cause.downcast_ref::<std::io::Error>().is_some_and(|cause| cause.kind() == ErrorKind::UnexpectedEof))
 }
 
 fn decode<K>(line: &str, decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
-    // As servers write events: the object's end is known without reading it twice.
-    let usual = || {
+    // Fast path for the usual field order, which avoids parsing the object twice.
+    let split_fast = || {
         let (r#type, rest) = line.strip_prefix(r#"{"type":""#)?.split_once('"')?;
         Some((r#type, rest.strip_prefix(r#","object":"#)?.strip_suffix('}')?))
     };
-    match usual().map(|parts| event(parts, decoder)) {
+    match split_fast().map(|parts| decode_event(parts, decoder)) {
         Some(Ok(event)) => Ok(event),
-        _ => event(parts(line)?, decoder),
+        _ => decode_event(split_event(line)?, decoder),
     }
 }
 
-fn event<K>((r#type, object): (&str, &str), decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
+fn decode_event<K>((r#type, object): (&str, &str), decoder: &mut impl FnMut(&str) -> serde_json::Result<K>) -> Result<Event<K>, Error> {
     match r#type {
         "ADDED" | "MODIFIED" => decoder(object).map(Event::Put).map_err(Error::SerdeError),
-        "DELETED" => Ok(Event::Deleted(Box::new(metadata(object)?))),
-        "BOOKMARK" => Ok(Event::Bookmark(metadata(object)?.resource_version)),
+        "DELETED" => Ok(Event::Deleted(Box::new(decode_metadata(object)?))),
+        "BOOKMARK" => Ok(Event::Bookmark(decode_metadata(object)?.resource_version)),
         "ERROR" => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
-        other => Err(Error::SerdeError(serde_json::Error::custom(format!("an event of the unknown type {other:?}")))),
+        other => Err(Error::SerdeError(serde_json::Error::custom(format!("unknown watch event type {other:?}")))),
     }
 }
 
-/// The type, and the text of the object.
-fn parts(line: &str) -> Result<(&str, &str), Error> {
+/// Splits an event into its type and raw object.
+fn split_event(line: &str) -> Result<(&str, &str), Error> {
     #[derive(Deserialize)]
     struct Parts<'a> {
         r#type: &'a str,
@@ -112,9 +112,9 @@ fn parts(line: &str) -> Result<(&str, &str), Error> {
     }
 }
 
-/// Name, namespace and version.
-fn metadata(object: &str) -> Result<ObjectMeta, Error> {
-    let Written { name, namespace, resource_version } = Written::of(object)?;
+/// Decodes only the name, namespace and resource version.
+fn decode_metadata(object: &str) -> Result<ObjectMeta, Error> {
+    let StoredVersion { name, namespace, resource_version } = StoredVersion::from_json(object)?;
     Ok(ObjectMeta { name, namespace, resource_version, ..ObjectMeta::default() })
 }
 
@@ -123,14 +123,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use serde_json::{Value, json};
 
-    use super::{super::decoding::whole, *};
+    use super::{super::decoding::decode_full, *};
 
     fn events(text: &str) -> Events {
-        Events { answer: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
+        Events { body: Box::pin(futures::io::Cursor::new(text.to_owned())), line: String::new() }
     }
 
     #[tokio::test]
-    async fn events_are_read_however_they_are_written() {
+    async fn decodes_events_in_any_layout() {
         let put = || Some(Event::Put(json!({"a": {}})));
         let named = Box::new(ObjectMeta { name: Some("p".into()), ..ObjectMeta::default() });
         let rows = [
@@ -143,30 +143,30 @@ mod tests {
             ("", None),
         ];
         for (text, event) in rows {
-            assert_eq!(events(text).next::<Value>(whole).await.unwrap(), event, "{text}");
+            assert_eq!(events(text).next::<Value>(decode_full).await.unwrap(), event, "{text}");
         }
     }
 
     #[tokio::test]
-    async fn only_its_own_managed_fields_are_passed_over() {
-        let owners = json!([{"manager": "a]", "fieldsV1": {"f:spec": {"k:{\"name\":\"é\"}": {}}}}]);
-        let note = json!({"note": format!(r#","managedFields":{owners}"#)});
-        let spec = json!({"template": {"metadata": {"annotations": {}, "managedFields": owners}}});
+    async fn skips_only_top_level_managed_fields() {
+        let managed_fields = json!([{"manager": "a]", "fieldsV1": {"f:spec": {"k:{\"name\":\"é\"}": {}}}}]);
+        let note = json!({"note": format!(r#","managedFields":{managed_fields}"#)});
+        let spec = json!({"template": {"metadata": {"annotations": {}, "managedFields": managed_fields}}});
         let bare = json!({"metadata": {"annotations": note, "name": "j"}, "spec": spec});
-        let owned = json!({"metadata": {"annotations": note, "managedFields": owners, "name": "j"}, "spec": spec});
-        for sent in [&owned, &bare] {
+        let managed = json!({"metadata": {"annotations": note, "managedFields": managed_fields, "name": "j"}, "spec": spec});
+        for sent in [&managed, &bare] {
             let line = format!(r#"{{"type":"ADDED","object":{sent}}}"#);
-            assert_eq!(events(&line).next::<Value>(whole).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
+            assert_eq!(events(&line).next::<Value>(decode_full).await.unwrap(), Some(Event::Put(bare.clone())), "{line}");
         }
     }
 
     #[tokio::test]
-    async fn what_is_no_change_is_an_error() {
+    async fn fails_on_error_and_malformed_events() {
         for text in [r#"{"type":"ERROR","object":{"code":410}}"#, r#"{"kind":"Status","code":410}"#] {
-            assert!(matches!(events(text).next::<Value>(whole).await, Err(Error::Api(status)) if status.code == 410), "{text}");
+            assert!(matches!(events(text).next::<Value>(decode_full).await, Err(Error::Api(status)) if status.code == 410), "{text}");
         }
         for text in ["{\"type\":\"NEW\",\"object\":{}}\n", "{\"type\":\"ADDED\",\"object\":{\n", "{}\n"] {
-            assert!(matches!(events(text).next::<Value>(whole).await, Err(Error::SerdeError(_))), "{text}");
+            assert!(matches!(events(text).next::<Value>(decode_full).await, Err(Error::SerdeError(_))), "{text}");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Property: whatever happens to the connection, the cache ends equal to the server, and the deltas tell a consistent story that leads
-//! there.
+//! Property test: under any connection faults, the cache and the replayed deltas converge to the
+//! server's state.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -15,32 +15,32 @@ use tokio::time::sleep;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Writes the object of this number, as another object if it is gone.
+    /// Updates the numbered object, or creates it with a new UID.
     Put(u8),
     Delete(u8),
-    Cut,
+    Close,
     Break,
     Expire,
     Bookmark,
     Fail(&'static str, Fault),
-    /// Lets the informer work for so many milliseconds.
+    /// Lets the informer run for this many milliseconds.
     Wait(u64),
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let fault = prop_oneof![
-        Just(Fault::Refuse(500, "InternalError")),
-        Just(Fault::Refuse(410, "Expired")),
+        Just(Fault::Reject(500, "InternalError")),
+        Just(Fault::Reject(410, "Expired")),
         Just(Fault::LoseRequest),
-        Just(Fault::LoseAnswer),
+        Just(Fault::LoseResponse),
         Just(Fault::Hang),
-        Just(Fault::EndAtOnce),
+        Just(Fault::CloseImmediately),
     ];
     let verb = prop_oneof![Just("list"), Just("watch")];
     prop_oneof![
         8 => (0u8..5).prop_map(Step::Put),
         4 => (0u8..5).prop_map(Step::Delete),
-        1 => Just(Step::Cut),
+        1 => Just(Step::Close),
         1 => Just(Step::Break),
         1 => Just(Step::Expire),
         1 => Just(Step::Bookmark),
@@ -50,33 +50,33 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// (uid, resource version) by key.
-type Picture = BTreeMap<String, (String, String)>;
+type Snapshot = BTreeMap<String, (String, String)>;
 
-fn paint(object: &ConfigMap) -> (String, String) {
+fn uid_and_version(object: &ConfigMap) -> (String, String) {
     let metadata = object.metadata.clone();
     (metadata.uid.unwrap(), metadata.resource_version.unwrap())
 }
 
-/// Applies a delta to what all deltas so far told; panics when it contradicts them.
-fn tell(told: &mut Picture, delta: &Delta<ConfigMap>) {
+/// Applies a delta to `replayed`. Panics if it contradicts earlier deltas.
+fn apply_delta(replayed: &mut Snapshot, delta: &Delta<ConfigMap>) {
     let key = object_key(&delta.object().metadata);
     match delta {
-        Delta::Added(new) => assert_eq!(told.insert(key, paint(new)), None),
+        Delta::Added(new) => assert_eq!(replayed.insert(key, uid_and_version(new)), None),
         Delta::Updated { old, new } => {
             assert_eq!(old.metadata.uid, new.metadata.uid);
-            assert_ne!(paint(old), paint(new));
-            assert_eq!(told.insert(key, paint(new)), Some(paint(old)));
+            assert_ne!(uid_and_version(old), uid_and_version(new));
+            assert_eq!(replayed.insert(key, uid_and_version(new)), Some(uid_and_version(old)));
         }
-        Delta::Deleted(old) => assert_eq!(told.remove(&key), Some(paint(old))),
+        Delta::Deleted(old) => assert_eq!(replayed.remove(&key), Some(uid_and_version(old))),
     }
 }
 
-fn on_server(server: &FakeServer) -> Picture {
+fn server_snapshot(server: &FakeServer) -> Snapshot {
     let text = |object: &Value, name: &str| object["metadata"][name].as_str().unwrap().to_owned();
     let objects = server.objects("configmaps");
     let row = |object: &Value| {
-        let painted = (text(object, "uid"), text(object, "resourceVersion"));
-        (format!("ns/{}", text(object, "name")), painted)
+        let entry = (text(object, "uid"), text(object, "resourceVersion"));
+        (format!("ns/{}", text(object, "name")), entry)
     };
     objects.iter().map(row).collect()
 }
@@ -84,18 +84,18 @@ fn on_server(server: &FakeServer) -> Picture {
 async fn run(steps: Vec<Step>) {
     let server = FakeServer::default();
     let (mut informer, cache) = Informer::<ConfigMap>::new(Api::all(server.client()), ListParams::default());
-    let told = Arc::new(Mutex::new(Picture::new()));
+    let replayed = Arc::new(Mutex::new(Snapshot::new()));
     informer.add_index("uid", |object: &ConfigMap| object.metadata.uid.iter().cloned().collect());
     informer.add_handler({
-        let told = Arc::clone(&told);
-        move |delta| tell(&mut told.lock().unwrap(), delta)
+        let replayed = Arc::clone(&replayed);
+        move |delta| apply_delta(&mut replayed.lock().unwrap(), delta)
     });
     let task = tokio::spawn(informer.run());
     let mut alive: BTreeMap<u8, String> = BTreeMap::new();
-    for (at, step) in steps.into_iter().enumerate() {
+    for (index, step) in steps.into_iter().enumerate() {
         match step {
             Step::Put(number) => {
-                let uid = alive.entry(number).or_insert_with(|| format!("u{at}"));
+                let uid = alive.entry(number).or_insert_with(|| format!("u{index}"));
                 let metadata = json!({"name": format!("c{number}"), "namespace": "ns", "uid": uid});
                 server.put("configmaps", json!({"metadata": metadata}));
             }
@@ -104,7 +104,7 @@ async fn run(steps: Vec<Step>) {
                     server.delete("configmaps", &format!("ns/c{number}"));
                 }
             }
-            Step::Cut => server.cut_watches(),
+            Step::Close => server.close_watches(),
             Step::Break => server.break_watches(),
             Step::Expire => server.expire_history(),
             Step::Bookmark => server.bookmark("configmaps"),
@@ -115,10 +115,10 @@ async fn run(steps: Vec<Step>) {
     // Ten hours of the paused clock: long enough for every timeout and delay.
     sleep(Duration::from_secs(36_000)).await;
     assert!(!task.is_finished(), "a handler panicked");
-    let expected = on_server(&server);
-    let cached: Picture = cache.list().iter().map(|object| (object_key(&object.metadata), paint(object))).collect();
+    let expected = server_snapshot(&server);
+    let cached: Snapshot = cache.list().iter().map(|object| (object_key(&object.metadata), uid_and_version(object))).collect();
     assert_eq!(cached, expected);
-    assert_eq!(*told.lock().unwrap(), expected);
+    assert_eq!(*replayed.lock().unwrap(), expected);
     for (key, (uid, _)) in &expected {
         let found = cache.by_index("uid", uid);
         assert_eq!(found.len(), 1);
@@ -130,7 +130,7 @@ async fn run(steps: Vec<Step>) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 80, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn the_cache_ends_equal_to_the_server(steps in prop::collection::vec(step(), 1..40)) {
+    fn cache_converges_to_server_state(steps in prop::collection::vec(step(), 1..40)) {
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .start_paused(true)

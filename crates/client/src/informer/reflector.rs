@@ -10,7 +10,7 @@ use kube::api::{ListParams, WatchParams};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::events::{Event, Events};
-use super::{LIST_PAGE, LIST_TIMEOUT, RECONNECT, WATCH_MINIMUM, WATCH_SECONDS, WATCH_SILENCE, WATCH_START_TIMEOUT, object_key};
+use super::{LIST_PAGE_SIZE, LIST_TIMEOUT, RECONNECT_BACKOFF, MIN_WATCH_DURATION, WATCH_TIMEOUT_SECONDS, WATCH_IDLE_TIMEOUT, WATCH_START_TIMEOUT, object_key};
 use crate::{api::raw::RawApi, backoff::Backoff, patch::is_expired};
 
 /// The typed half of an informer. A call that fails to decode its input has no effect.
@@ -34,23 +34,23 @@ pub(super) struct Reflector {
     backoff: Backoff,
 }
 
-/// Why a watch is over.
-enum Ended {
-    /// Closed by the server in good order, or after events had come.
+/// The reason a watch stopped.
+enum WatchExit {
+    /// The server closed it normally.
     Closed,
-    /// The resource version is no longer known: list again.
+    /// The resource version was compacted, so a relist is needed.
     Expired,
-    /// Lost or refused: try again from the last resource version, later.
+    /// The request or connection failed. Retry from the last resource version.
     Failed(String),
-    /// An event could not be read. Watching from before it would meet it again, so list.
-    Unreadable(String),
+    /// An event could not be decoded. Resuming would hit it again, so a relist is needed.
+    Undecodable(String),
 }
 
 impl Reflector {
     /// Returns a future that keeps `sink` up to date until it is dropped.
     #[inline(never)]
     pub(super) fn start(api: RawApi, selectors: ListParams, sink: Box<dyn Sink>) -> BoxFuture<'static, Infallible> {
-        Box::pin(Reflector { api, selectors, sink, backoff: Backoff::new(RECONNECT) }.run())
+        Box::pin(Reflector { api, selectors, sink, backoff: Backoff::new(RECONNECT_BACKOFF) }.run())
     }
 
     async fn run(mut self) -> Infallible {
@@ -70,9 +70,10 @@ impl Reflector {
         }
     }
 
-    /// All objects as of one resource version. When a later page has expired, everything is asked for at once.
+    /// Stages all objects and returns the list's resource version. Falls back to an unpaged list if
+    /// a continue token expires.
     async fn list(&mut self) -> Result<String, String> {
-        match self.list_pages(Some(LIST_PAGE)).await {
+        match self.list_pages(Some(LIST_PAGE_SIZE)).await {
             Err(PageError::Expired) => self.list_pages(None).await,
             outcome => outcome,
         }
@@ -96,7 +97,7 @@ impl Reflector {
                 Ok(Ok(page)) => page,
                 Ok(Err(error)) if is_expired(&error) => return Err(PageError::Expired),
                 Ok(Err(error)) => return Err(PageError::Failed(error.to_string())),
-                Err(_) => return Err(PageError::Failed("no answer in time".to_owned())),
+                Err(_) => return Err(PageError::Failed("request timed out".to_owned())),
             };
             for text in page.items.into_iter().flatten() {
                 self.sink.stage(text.get()).map_err(|error| PageError::Failed(error.to_string()))?;
@@ -111,65 +112,65 @@ impl Reflector {
         }
     }
 
-    /// Watches from `version` on, again and again, until a new list is needed.
+    /// Watches from `version`, reconnecting until a relist is needed.
     async fn follow(&mut self, mut version: String) {
-        let mut lost = false;
+        let mut was_disconnected = false;
         loop {
             let resource = self.api.request.url_path.clone();
-            let begun = Instant::now();
-            let ended = self.watch_once(&mut version).await;
-            if begun.elapsed() >= WATCH_MINIMUM {
+            let start = Instant::now();
+            let exit = self.watch_once(&mut version).await;
+            if start.elapsed() >= MIN_WATCH_DURATION {
                 self.backoff.reset();
             }
-            match ended {
-                Ended::Closed => {}
-                Ended::Expired => {
-                    if lost {
-                        // The server is back: what was waited for is over, and the cache is old.
+            match exit {
+                WatchExit::Closed => {}
+                WatchExit::Expired => {
+                    if was_disconnected {
+                        // The server has recovered and the cache is stale, so relist promptly.
                         self.backoff.reset();
                     }
                     let delay = self.backoff.fail();
-                    tracing::info!(resource, version, "history is gone, listing again");
+                    tracing::info!(resource, version, "resource version expired; relisting");
                     return sleep(delay).await;
                 }
-                Ended::Failed(reason) => {
-                    lost = true;
+                WatchExit::Failed(reason) => {
+                    was_disconnected = true;
                     let delay = self.backoff.fail();
-                    tracing::warn!(resource, version, reason, ?delay, "watch lost");
+                    tracing::warn!(resource, version, reason, ?delay, "watch failed; retrying");
                     sleep(delay).await;
                 }
-                Ended::Unreadable(reason) => {
+                WatchExit::Undecodable(reason) => {
                     let delay = self.backoff.fail();
-                    tracing::error!(resource, version, reason, ?delay, "unreadable watch event, listing again");
+                    tracing::error!(resource, version, reason, ?delay, "failed to decode a watch event; relisting");
                     return sleep(delay).await;
                 }
             }
         }
     }
 
-    async fn watch_once(&mut self, version: &mut String) -> Ended {
+    async fn watch_once(&mut self, version: &mut String) -> WatchExit {
         let parameters = WatchParams {
             label_selector: self.selectors.label_selector.clone(),
             field_selector: self.selectors.field_selector.clone(),
-            timeout: Some(WATCH_SECONDS),
+            timeout: Some(WATCH_TIMEOUT_SECONDS),
             bookmarks: true,
             send_initial_events: false,
         };
-        let begun = Instant::now();
+        let start = Instant::now();
         let watch = Events::watch(&self.api, &parameters, version);
         let mut events = match timeout(WATCH_START_TIMEOUT, watch).await {
             Ok(Ok(events)) => events,
-            Ok(Err(error)) => return ended_by(&error),
-            Err(_) => return Ended::Failed("the watch did not begin in time".to_owned()),
+            Ok(Err(error)) => return classify_error(&error),
+            Err(_) => return WatchExit::Failed("timed out establishing the watch".to_owned()),
         };
         let mut has_events = false;
         loop {
-            let event = match timeout(WATCH_SILENCE, events.next(|text| self.sink.put(text))).await {
+            let event = match timeout(WATCH_IDLE_TIMEOUT, events.next(|text| self.sink.put(text))).await {
                 Ok(Ok(Some(event))) => event,
-                Ok(Err(error)) => return ended_by(&error),
-                Ok(Ok(None)) if has_events || begun.elapsed() >= WATCH_MINIMUM => return Ended::Closed,
-                Ok(Ok(None)) => return Ended::Failed("closed at once".to_owned()),
-                Err(_) => return Ended::Failed("silent for too long".to_owned()),
+                Ok(Err(error)) => return classify_error(&error),
+                Ok(Ok(None)) if has_events || start.elapsed() >= MIN_WATCH_DURATION => return WatchExit::Closed,
+                Ok(Ok(None)) => return WatchExit::Failed("the server closed the watch immediately".to_owned()),
+                Err(_) => return WatchExit::Failed("idle timeout".to_owned()),
             };
             has_events = true;
             self.backoff.reset();
@@ -196,12 +197,12 @@ enum PageError {
     Failed(String),
 }
 
-fn ended_by(error: &Error) -> Ended {
+fn classify_error(error: &Error) -> WatchExit {
     if is_expired(error) {
-        return Ended::Expired;
+        return WatchExit::Expired;
     }
     match error {
-        Error::SerdeError(_) => Ended::Unreadable(error.to_string()),
-        _ => Ended::Failed(error.to_string()),
+        Error::SerdeError(_) => WatchExit::Undecodable(error.to_string()),
+        _ => WatchExit::Failed(error.to_string()),
     }
 }

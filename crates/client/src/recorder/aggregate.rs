@@ -1,63 +1,61 @@
-//! Events of one object that differ in their message only: from the tenth on they are one Event, whose message is the newest.
+//! Aggregates Events that differ only in their message.
 //!
-//! In: notes and when they happened. Out: which Event tells a note. Never: I/O; more than a bounded number of entries.
-//!
-//! The numbers are those of upstream's client library (its event aggregator), and so is the message: people know it from `kubectl describe
-//! job`.
+//! From the tenth distinct message on, they share one Event that shows the latest message. The
+//! thresholds and the message prefix match client-go's event aggregator.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, bounded_map::Recent, dedup::Identity};
+use super::{EventNote, bounded_map::BoundedMap, dedup::EventKey};
 
-/// So many different messages make one Event of the last of them and all that follow.
+/// The number of distinct messages at which aggregation starts.
 pub const SIMILAR_EVENTS: usize = 10;
-/// Seconds of silence after which counting begins anew.
+/// Idle seconds after which a group's count resets.
 pub const SIMILAR_EVENT_SECONDS: i64 = 600;
-/// Kinds of Events (object, type and reason) that are counted; those that have been silent longest are forgotten first.
-pub const SIMILAR_KINDS: usize = 1024;
-const COMBINED: &str = "(combined from similar events): ";
+/// Maximum tracked groups (object, type and reason). The least recently used is evicted first.
+pub const MAX_EVENT_GROUPS: usize = 1024;
+const COMBINED_PREFIX: &str = "(combined from similar events): ";
 
 #[derive(Debug, Default)]
-pub(super) struct Similar {
-    kinds: Recent<Messages, SIMILAR_KINDS>,
+pub(super) struct Aggregator {
+    groups: BoundedMap<Messages, MAX_EVENT_GROUPS>,
 }
 
-/// Those of one kind that have Events of their own.
+/// The messages of a group that were written as separate Events.
 #[derive(Debug, Clone, Copy, Default)]
 struct Messages {
-    told: [Identity; SIMILAR_EVENTS - 1],
+    keys: [EventKey; SIMILAR_EVENTS - 1],
     count: usize,
 }
 
 impl Messages {
-    /// Whether it is one of them, now that it was added if there was room.
-    fn admit(&mut self, message: Identity) -> bool {
-        if !self.told[..self.count].contains(&message) {
-            let Some(free) = self.told.get_mut(self.count) else { return false };
-            *free = message;
+    /// Adds `message` if there is a free slot, and returns whether it is in the set.
+    fn admit(&mut self, message: EventKey) -> bool {
+        if !self.keys[..self.count].contains(&message) {
+            let Some(slot) = self.keys.get_mut(self.count) else { return false };
+            *slot = message;
             self.count += 1;
         }
         true
     }
 }
 
-impl Similar {
-    pub(super) fn rest(&mut self) {
-        self.kinds.keep_latest(super::REMEMBERED_AT_REST);
+impl Aggregator {
+    pub(super) fn shrink(&mut self) {
+        self.groups.keep_latest(super::IDLE_CACHE_ENTRIES);
     }
 
-    /// The Event that tells this note, whose message changes if that is one of many.
-    pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> Identity {
-        let (own, kind) = (Identity::of(note), Identity::of_kind(note));
+    /// Returns the key of the Event to write, and prefixes the note's message if it is aggregated.
+    pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> EventKey {
+        let (key, group) = (EventKey::for_note(note), EventKey::for_group(note));
         let recent = |last: &Timestamp| now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS);
-        let mut messages = self.kinds.get(kind).filter(|(last, _)| recent(last)).map(|(_, messages)| messages).unwrap_or_default();
-        let has_its_own = messages.admit(own);
-        self.kinds.insert(kind, now, messages);
-        if has_its_own {
-            return own;
+        let mut messages = self.groups.get(group).filter(|(last, _)| recent(last)).map(|(_, messages)| messages).unwrap_or_default();
+        let is_separate = messages.admit(key);
+        self.groups.insert(group, now, messages);
+        if is_separate {
+            return key;
         }
-        note.message.insert_str(0, COMBINED);
-        kind
+        note.message.insert_str(0, COMBINED_PREFIX);
+        group
     }
 }
 
@@ -71,7 +69,7 @@ mod tests {
     use super::super::EventType;
     use super::*;
 
-    fn at(seconds: i64) -> Timestamp {
+    fn timestamp(seconds: i64) -> Timestamp {
         Timestamp::from_second(1_800_000_000 + seconds).unwrap()
     }
 
@@ -81,22 +79,22 @@ mod tests {
     }
 
     #[test]
-    fn the_tenth_message_and_all_after_it_are_one() {
-        let mut similar = Similar::default();
-        let mut told = |object: &str, reason: &str, message: i32, seconds: i64| {
+    fn aggregates_from_tenth_message() {
+        let mut aggregator = Aggregator::default();
+        let mut record = |object: &str, reason: &str, message: i32, seconds: i64| {
             let mut note = note(object, reason, format!("Created pod: p-{message}"));
-            let identity = similar.combine(&mut note, at(seconds));
+            let identity = aggregator.combine(&mut note, timestamp(seconds));
             (identity, note.message)
         };
-        let first: BTreeSet<Identity> = (0..9).map(|number| told("a", "R", number, 0).0).collect();
+        let first: BTreeSet<EventKey> = (0..9).map(|number| record("a", "R", number, 0).0).collect();
         assert_eq!(first.len(), 9);
-        let (tenth, message) = told("a", "R", 9, 1);
+        let (tenth, message) = record("a", "R", 9, 1);
         assert_eq!(message, "(combined from similar events): Created pod: p-9");
-        assert_eq!(told("a", "R", 10, 2).0, tenth);
-        // Not: a message that has an Event of its own, another reason, another object.
-        assert_eq!(told("a", "R", 3, 3).1, "Created pod: p-3");
-        assert!(!told("a", "S", 11, 3).1.starts_with('(') && !told("b", "R", 11, 3).1.starts_with('('));
-        assert_eq!(told("a", "R", 12, 3 + SIMILAR_EVENT_SECONDS).0, tenth);
-        assert_eq!(told("a", "R", 13, 4 + 2 * SIMILAR_EVENT_SECONDS).1, "Created pod: p-13", "after a silence");
+        assert_eq!(record("a", "R", 10, 2).0, tenth);
+        // Known messages, other reasons and other objects are not aggregated.
+        assert_eq!(record("a", "R", 3, 3).1, "Created pod: p-3");
+        assert!(!record("a", "S", 11, 3).1.starts_with('(') && !record("b", "R", 11, 3).1.starts_with('('));
+        assert_eq!(record("a", "R", 12, 3 + SIMILAR_EVENT_SECONDS).0, tenth);
+        assert_eq!(record("a", "R", 13, 4 + 2 * SIMILAR_EVENT_SECONDS).1, "Created pod: p-13", "the count should reset when idle");
     }
 }

@@ -1,51 +1,51 @@
-//! What a recorder remembers of notes: a bounded table that forgets the entry with the earliest time.
+//! A bounded map that evicts the entry with the earliest timestamp.
 //!
-//! In: identities with a time and a value. Out: the same, while there is room. Never: an allocation for an entry: thousands of small ones,
-//! made during much work and kept after it, would each keep a page of memory from going back to the kernel.
+//! Entries share one vector, because thousands of small allocations made under load would each pin
+//! a memory page afterwards.
 
 use jiff::Timestamp;
 
-use super::dedup::Identity;
+use super::dedup::EventKey;
 
-/// In the order of the identities. Times are microseconds, which take half the room.
+/// Entries sorted by key. Timestamps are stored as microseconds, which halves their size.
 #[derive(Debug)]
-pub(super) struct Recent<V, const LIMIT: usize>(Vec<(Identity, (i64, V))>);
+pub(super) struct BoundedMap<V, const LIMIT: usize>(Vec<(EventKey, (i64, V))>);
 
-impl<V, const LIMIT: usize> Default for Recent<V, LIMIT> {
+impl<V, const LIMIT: usize> Default for BoundedMap<V, LIMIT> {
     fn default() -> Self {
-        Recent(Vec::new())
+        BoundedMap(Vec::new())
     }
 }
 
-impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
-    fn place(&self, identity: Identity) -> Result<usize, usize> {
-        self.0.binary_search_by_key(&identity, |(known, _)| *known)
+impl<V: Copy, const LIMIT: usize> BoundedMap<V, LIMIT> {
+    fn search(&self, identity: EventKey) -> Result<usize, usize> {
+        self.0.binary_search_by_key(&identity, |(key, _)| *key)
     }
 
     pub(super) fn is_full(&self) -> bool {
         self.0.len() >= LIMIT
     }
 
-    pub(super) fn get(&self, identity: Identity) -> Option<(Timestamp, V)> {
-        let (time, value) = self.0[self.place(identity).ok()?].1;
+    pub(super) fn get(&self, identity: EventKey) -> Option<(Timestamp, V)> {
+        let (time, value) = self.0[self.search(identity).ok()?].1;
         Some((Timestamp::from_microsecond(time).ok()?, value))
     }
 
-    pub(super) fn insert(&mut self, identity: Identity, time: Timestamp, value: V) {
+    pub(super) fn insert(&mut self, identity: EventKey, time: Timestamp, value: V) {
         let time = time.as_microsecond();
         if self.is_full()
-            && self.place(identity).is_err()
+            && self.search(identity).is_err()
             && let Some((earliest, _)) = self.0.iter().min_by_key(|(_, (time, _))| time)
         {
             self.remove(*earliest);
         }
-        match self.place(identity) {
-            Ok(at) => self.0[at].1 = (time, value),
-            Err(at) => self.0.insert(at, (identity, (time, value))),
+        match self.search(identity) {
+            Ok(index) => self.0[index].1 = (time, value),
+            Err(index) => self.0.insert(index, (identity, (time, value))),
         }
     }
 
-    /// Forgets all but the latest, and gives their room back.
+    /// Keeps the `count` latest entries and frees the remaining memory.
     pub(super) fn keep_latest(&mut self, count: usize) {
         if self.0.len() > count {
             self.0.sort_by_key(|(_, (time, _))| *time);
@@ -54,9 +54,9 @@ impl<V: Copy, const LIMIT: usize> Recent<V, LIMIT> {
         }
     }
 
-    pub(super) fn remove(&mut self, identity: Identity) {
-        if let Ok(at) = self.place(identity) {
-            self.0.remove(at);
+    pub(super) fn remove(&mut self, identity: EventKey) {
+        if let Ok(index) = self.search(identity) {
+            self.0.remove(index);
         }
     }
 }
@@ -68,19 +68,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_is_forgotten() {
+    fn evicts_earliest_entry() {
         let note =
             |text: &str| EventNote { object: Default::default(), event_type: EventType::Normal, reason: "R".into(), message: text.into() };
-        let [a, b, c] = ["a", "b", "c"].map(|text| Identity::of(&note(text)));
-        let values = |recent: &Recent<i64, 2>| [a, b, c].map(|identity| recent.get(identity).map(|(_, value)| value));
-        let mut recent = Recent::default();
+        let [a, b, c] = ["a", "b", "c"].map(|text| EventKey::for_note(&note(text)));
+        let values = |map: &BoundedMap<i64, 2>| [a, b, c].map(|identity| map.get(identity).map(|(_, value)| value));
+        let mut map = BoundedMap::default();
         for (identity, second) in [(a, 1), (b, 2), (a, 3), (c, 4), (c, 5)] {
-            recent.insert(identity, Timestamp::from_second(second).unwrap(), second);
+            map.insert(identity, Timestamp::from_second(second).unwrap(), second);
         }
-        assert_eq!(values(&recent), [Some(3), None, Some(5)]);
-        recent.keep_latest(1);
-        assert_eq!(values(&recent), [None, None, Some(5)]);
-        recent.remove(c);
-        assert_eq!(values(&recent), [None; 3]);
+        assert_eq!(values(&map), [Some(3), None, Some(5)]);
+        map.keep_latest(1);
+        assert_eq!(values(&map), [None, None, Some(5)]);
+        map.remove(c);
+        assert_eq!(values(&map), [None; 3]);
     }
 }

@@ -1,39 +1,37 @@
-//! Remembers which Events were written, so that a repeat becomes a higher count.
-//!
-//! In: notes. Out: the Event that already tells the same, if it is remembered. Never: I/O, or more than a bounded number of entries.
+//! Event deduplication: a repeated note increments the count of the existing Event.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 
-use super::{EventNote, bounded_map::Recent};
+use super::{EventNote, bounded_map::BoundedMap};
 
-/// Events remembered for folding; the one repeated longest ago is forgotten first and then starts a new Event.
-pub const FOLDED_EVENTS: usize = 4096;
+/// Maximum Events tracked for deduplication. After eviction, a repeat creates a new Event.
+pub const MAX_DEDUP_ENTRIES: usize = 4096;
 
-/// Two notes with the same identity are one Event. A hash, because thousands are remembered.
+/// Identifies notes that belong to the same Event. Hashed to keep entries small.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Identity(u64);
+pub(super) struct EventKey(u64);
 
-impl Identity {
-    pub(super) fn of(note: &EventNote) -> Self {
+impl EventKey {
+    pub(super) fn for_note(note: &EventNote) -> Self {
         let mut hash = object_hash(&note.object);
         for text in [note.object.field_path.as_deref(), Some(note.event_type.as_str()), Some(&note.reason), Some(&note.message)] {
             hash.add_text(text);
         }
-        hash.identity()
+        hash.finish()
     }
 
-    /// Of the object, the type and the reason: all that tell it, whatever their message.
-    pub(super) fn of_kind(note: &EventNote) -> Self {
+    /// Hashes the object, type and reason, but not the message.
+    pub(super) fn for_group(note: &EventNote) -> Self {
         let mut hash = object_hash(&note.object);
         for text in [note.event_type.as_str(), &note.reason] {
             hash.add_text(Some(text));
         }
-        hash.identity()
+        hash.finish()
     }
 
-    /// Of the object alone.
-    pub(super) fn of_object(note: &EventNote) -> Self {
-        object_hash(&note.object).identity()
+    /// Hashes only the object.
+    pub(super) fn for_object(note: &EventNote) -> Self {
+        object_hash(&note.object).finish()
     }
 }
 
@@ -55,8 +53,8 @@ impl Default for Fnv {
 }
 
 impl Fnv {
-    fn identity(&self) -> Identity {
-        Identity((self.0 >> 64) as u64 ^ self.0 as u64)
+    fn finish(&self) -> EventKey {
+        EventKey((self.0 >> 64) as u64 ^ self.0 as u64)
     }
 
     fn add(&mut self, bytes: &[u8]) {
@@ -65,7 +63,8 @@ impl Fnv {
         }
     }
 
-    /// UTF-8 has no byte 0xff, so no two lists of texts look the same.
+    /// Terminates each string with 0xff, which never occurs in UTF-8, so boundaries are
+    /// unambiguous.
     pub(super) fn add_text(&mut self, text: Option<&str>) {
         self.add(text.unwrap_or_default().as_bytes());
         self.add(&[0xff]);
@@ -74,14 +73,14 @@ impl Fnv {
 
 /// An Event on the server.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Written {
-    /// What its name was made of, beside its object.
+pub(super) struct StoredEvent {
+    /// The timestamp used in the Event's name.
     pub microsecond: u64,
     pub count: i32,
 }
 
-/// With the time of their last repeat.
-pub(super) type Folds = Recent<Written, FOLDED_EVENTS>;
+/// Stored Events, with the time of their last occurrence.
+pub(super) type DedupCache = BoundedMap<StoredEvent, MAX_DEDUP_ENTRIES>;
 
 #[cfg(test)]
 mod tests {
@@ -89,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_hash_is_fnv_1a() {
-        // The published test vector of an empty text, and of one letter, of FNV-1a, 128 bits.
+        // Published 128-bit FNV-1a test vectors.
         for (text, expected) in [("", 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d), ("a", 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964_u128)] {
             let mut hash = Fnv::default();
             hash.add(text.as_bytes());

@@ -1,72 +1,73 @@
-//! How many Events are worth their writes: a bound for one object, and one for everything that one recorder tells.
+//! Per-object and per-recorder rate limits for Events.
 //!
-//! In: notes and when they happened. Out: whether to write them. Never: I/O; more than a bounded number of entries; a Warning that is held
-//! back because something else is talkative.
-//!
-//! The numbers are those of upstream's nodes (`--event-qps`) and of its client library's spam filter: a Job of ten thousand Pods has no ten
-//! thousand Events of its own there either.
+//! Warnings are exempt from the per-recorder limit, so a noisy object cannot suppress those of
+//! others. The values follow the kubelet's `--event-qps` and client-go's spam filter.
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::{EventNote, EventType, bounded_map::Recent, dedup::Identity};
+use super::{EventNote, EventType, bounded_map::BoundedMap, dedup::EventKey};
 
-/// Events of one object at once; then one per `OBJECT_EVENT_SECONDS`.
+/// Burst size of the per-object limit.
 pub const OBJECT_EVENT_BURST: i32 = 25;
-/// Of these, how many are kept for what is told once, such as how a Job ended; one Event for each of its Pods may not use them up.
+/// The part of the burst that repetitive Normal Events cannot use, reserved for one-off Events such
+/// as Job completion.
 pub const OBJECT_EVENT_RESERVE: i32 = 5;
-/// The same for repeated warnings, which are left a few more: a quota refuses a Pod after many were created.
+/// The part that repetitive warnings cannot use. It is smaller, so that a quota error still appears
+/// after many Pod creations.
 pub const OBJECT_WARNING_RESERVE: i32 = 2;
-/// Reasons that one object may have many Events of.
-const REPEATED: [&str; 5] = ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
-/// Seconds until one more Event of a talkative object is written.
+/// Reasons that can occur many times for one object.
+const REPETITIVE_REASONS: [&str; 5] = ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
+/// Refill interval of the per-object limit, in seconds.
 pub const OBJECT_EVENT_SECONDS: i64 = 300;
-/// Normal Events of one recorder at once; then so many a second as `EVENTS_PER_SECOND` says.
+/// Burst size of the per-recorder limit on Normal Events.
 pub const EVENT_BURST: i32 = 256;
-/// Normal Events that one recorder writes in a second, over time.
+/// Sustained rate of Normal Events per recorder.
 pub const EVENTS_PER_SECOND: i64 = 50;
-/// Objects whose Events are counted; those that have been silent longest are forgotten first.
-pub const PACED_OBJECTS: usize = 4096;
+/// Maximum objects tracked for rate limiting. The least active are evicted first.
+pub const MAX_RATE_LIMITED_OBJECTS: usize = 4096;
 
-/// A bucket that refills evenly, as one instant: when it will be full again. `size`: how much it holds; `burst`: how much of that may be
-/// taken for this. An instant further away than that of an empty bucket is of a clock that was ahead, and would keep all Events out until
-/// then.
-fn take(full_at: Option<Timestamp>, now: Timestamp, interval: SignedDuration, size: i32, burst: i32) -> Option<Timestamp> {
-    let possible = full_at.filter(|at| at.duration_since(now) <= interval * size);
-    let from = possible.map_or(now, |at| at.max(now));
-    let free = from.duration_since(now) <= interval * (burst - 1);
-    free.then(|| from.checked_add(interval).unwrap_or(from))
+/// Takes a token from a bucket that is represented by the time at which it will be full. Returns
+/// the new time, or `None` if no token is available.
+///
+/// Only `burst` of the bucket's `size` tokens may be used. An impossibly distant `full_at` means
+/// that the clock was set back, and resets the bucket.
+fn take_token(full_at: Option<Timestamp>, now: Timestamp, interval: SignedDuration, size: i32, burst: i32) -> Option<Timestamp> {
+    let plausible = full_at.filter(|time| time.duration_since(now) <= interval * size);
+    let from = plausible.map_or(now, |time| time.max(now));
+    let has_token = from.duration_since(now) <= interval * (burst - 1);
+    has_token.then(|| from.checked_add(interval).unwrap_or(from))
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pace {
-    full_at: Recent<(), PACED_OBJECTS>,
-    all_full_at: Option<Timestamp>,
+pub(super) struct RateLimiter {
+    full_at: BoundedMap<(), MAX_RATE_LIMITED_OBJECTS>,
+    global_full_at: Option<Timestamp>,
 }
 
-impl Pace {
-    /// Those stay that have said most.
-    pub(super) fn rest(&mut self) {
-        self.full_at.keep_latest(super::REMEMBERED_AT_REST);
+impl RateLimiter {
+    /// Keeps only the most depleted buckets.
+    pub(super) fn shrink(&mut self) {
+        self.full_at.keep_latest(super::IDLE_CACHE_ENTRIES);
     }
 
-    /// Whether this note is written; it counts then.
-    pub(super) fn allows(&mut self, note: &EventNote, now: Timestamp) -> bool {
-        let object = Identity::of_object(note);
-        let before = self.full_at.get(object).map(|(full_at, ())| full_at);
+    /// Takes tokens for `note`, or returns `false` if it exceeds a limit.
+    pub(super) fn try_acquire(&mut self, note: &EventNote, now: Timestamp) -> bool {
+        let object = EventKey::for_object(note);
+        let previous = self.full_at.get(object).map(|(full_at, ())| full_at);
         let reserve = match note.event_type {
-            _ if !REPEATED.contains(&note.reason.as_str()) => 0,
+            _ if !REPETITIVE_REASONS.contains(&note.reason.as_str()) => 0,
             EventType::Normal => OBJECT_EVENT_RESERVE,
             EventType::Warning => OBJECT_WARNING_RESERVE,
         };
         let interval = SignedDuration::from_secs(OBJECT_EVENT_SECONDS);
-        let own = take(before, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
-        let Some(own) = own else { return false };
+        let object_full_at = take_token(previous, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
+        let Some(object_full_at) = object_full_at else { return false };
         if note.event_type == EventType::Normal {
             let interval = SignedDuration::from_millis(1000 / EVENTS_PER_SECOND);
-            let Some(all) = take(self.all_full_at, now, interval, EVENT_BURST, EVENT_BURST) else { return false };
-            self.all_full_at = Some(all);
+            let Some(global_full_at) = take_token(self.global_full_at, now, interval, EVENT_BURST, EVENT_BURST) else { return false };
+            self.global_full_at = Some(global_full_at);
         }
-        self.full_at.insert(object, own, ());
+        self.full_at.insert(object, object_full_at, ());
         true
     }
 }
@@ -83,48 +84,48 @@ mod tests {
         EventNote { object, event_type, reason: "R".into(), message: "m".into() }
     }
 
-    fn at(milliseconds: i64) -> Timestamp {
+    fn timestamp(milliseconds: i64) -> Timestamp {
         Timestamp::from_millisecond(1_800_000_000_000 + milliseconds).unwrap()
     }
 
     #[test]
-    fn one_object_says_so_much_at_once_and_more_later() {
-        let mut pace = Pace::default();
-        let mut said = |name: &str, time: i64| pace.allows(&note(name, EventType::Warning), at(time));
-        assert!((0..OBJECT_EVENT_BURST).all(|_| said("a", 0)));
-        assert!(!said("a", 1000) && said("b", 1000), "another object is none of its concern");
-        assert!(!said("a", OBJECT_EVENT_SECONDS * 1000 - 1));
-        assert!(said("a", OBJECT_EVENT_SECONDS * 1000) && !said("a", OBJECT_EVENT_SECONDS * 1000));
+    fn object_limit_allows_burst_then_refills() {
+        let mut limiter = RateLimiter::default();
+        let mut acquire = |name: &str, time: i64| limiter.try_acquire(&note(name, EventType::Warning), timestamp(time));
+        assert!((0..OBJECT_EVENT_BURST).all(|_| acquire("a", 0)));
+        assert!(!acquire("a", 1000) && acquire("b", 1000), "objects should have separate limits");
+        assert!(!acquire("a", OBJECT_EVENT_SECONDS * 1000 - 1));
+        assert!(acquire("a", OBJECT_EVENT_SECONDS * 1000) && !acquire("a", OBJECT_EVENT_SECONDS * 1000));
     }
 
     #[test]
-    fn what_held_up_a_large_job_and_how_it_ended_is_told() {
-        let mut pace = Pace::default();
-        let mut said = |reason: &str, kind| pace.allows(&EventNote { reason: reason.into(), ..note("a", kind) }, at(0));
+    fn reserves_tokens_for_warnings_and_completion() {
+        let mut limiter = RateLimiter::default();
+        let mut acquire = |reason: &str, kind| limiter.try_acquire(&EventNote { reason: reason.into(), ..note("a", kind) }, timestamp(0));
         let repeated = [("SuccessfulCreate", EventType::Normal), ("FailedCreate", EventType::Warning)];
-        let written = repeated.map(|(reason, kind)| (0..100).filter(|_| said(reason, kind)).count() as i32);
+        let written = repeated.map(|(reason, kind)| (0..100).filter(|_| acquire(reason, kind)).count() as i32);
         assert_eq!(written, [OBJECT_EVENT_BURST - OBJECT_EVENT_RESERVE, OBJECT_EVENT_RESERVE - OBJECT_WARNING_RESERVE]);
-        assert!(said("Completed", EventType::Normal));
+        assert!(acquire("Completed", EventType::Normal));
     }
 
     #[test]
-    fn all_objects_together_have_a_pace_that_warnings_ignore() {
-        let mut pace = Pace::default();
-        let mut said = |number: i32, kind: EventType, time: i64| pace.allows(&note(&format!("o{number}"), kind), at(time));
-        assert!((0..EVENT_BURST).all(|number| said(number, EventType::Normal, 0)));
-        assert!(!said(-1, EventType::Normal, 0) && said(-1, EventType::Warning, 0));
-        let second = (0..1000).filter(|number| said(10_000 + number, EventType::Normal, 1000)).count();
+    fn global_limit_exempts_warnings() {
+        let mut limiter = RateLimiter::default();
+        let mut acquire = |number: i32, kind: EventType, time: i64| limiter.try_acquire(&note(&format!("o{number}"), kind), timestamp(time));
+        assert!((0..EVENT_BURST).all(|number| acquire(number, EventType::Normal, 0)));
+        assert!(!acquire(-1, EventType::Normal, 0) && acquire(-1, EventType::Warning, 0));
+        let second = (0..1000).filter(|number| acquire(10_000 + number, EventType::Normal, 1000)).count();
         assert_eq!(second, EVENTS_PER_SECOND as usize);
     }
 
     #[test]
-    fn a_clock_that_was_ahead_silences_nobody() {
-        let mut pace = Pace::default();
-        let mut said = |time: i64| pace.allows(&note("a", EventType::Normal), at(time));
+    fn recovers_when_clock_is_set_back() {
+        let mut limiter = RateLimiter::default();
+        let mut acquire = |time: i64| limiter.try_acquire(&note("a", EventType::Normal), timestamp(time));
         let (hour, empty) = (3600 * 1000, i64::from(OBJECT_EVENT_BURST) * OBJECT_EVENT_SECONDS * 1000);
-        assert!((0..OBJECT_EVENT_BURST).all(|_| said(3 * hour)) && !said(3 * hour));
-        assert!(said(0), "set back by three hours");
-        assert!((1..OBJECT_EVENT_BURST).all(|_| said(0)) && !said(0), "and counted again from there");
-        assert!(said(empty));
+        assert!((0..OBJECT_EVENT_BURST).all(|_| acquire(3 * hour)) && !acquire(3 * hour));
+        assert!(acquire(0), "set back by three hours");
+        assert!((1..OBJECT_EVENT_BURST).all(|_| acquire(0)) && !acquire(0), "the limit should apply again");
+        assert!(acquire(empty));
     }
 }

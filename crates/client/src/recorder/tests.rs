@@ -1,4 +1,4 @@
-//! The recorder against a fake server: what is written, how repeats fold, and what happens to failures.
+//! Recorder tests for Event contents, deduplication and failure handling.
 #![allow(clippy::unwrap_used)]
 
 use std::sync::Mutex;
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::fake_server::{FakeServer, Fault};
 
-/// Stands still until told to move.
-struct SetClock(Mutex<Timestamp>);
+/// A manually advanced clock.
+struct ManualClock(Mutex<Timestamp>);
 
-impl SetClock {
+impl ManualClock {
     fn new() -> Arc<Self> {
-        Arc::new(SetClock(Mutex::new("2026-11-23T10:00:00Z".parse().unwrap())))
+        Arc::new(ManualClock(Mutex::new("2026-11-23T10:00:00Z".parse().unwrap())))
     }
 
     fn advance(&self, seconds: i64) {
@@ -23,7 +23,7 @@ impl SetClock {
     }
 }
 
-impl Clock for SetClock {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         *self.0.lock().unwrap()
     }
@@ -46,20 +46,20 @@ fn note(name: &str, message: &str) -> EventNote {
 }
 
 /// (message, count, lastTimestamp) of all Events, sorted.
-fn told(server: &FakeServer) -> Vec<(String, i64, String)> {
+fn stored_events(server: &FakeServer) -> Vec<(String, i64, String)> {
     let events = server.objects("events");
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let mut told: Vec<_> =
+    let mut rows: Vec<_> =
         events.iter().map(|event| (text(&event["message"]), event["count"].as_i64().unwrap(), text(&event["lastTimestamp"]))).collect();
-    told.sort();
-    told
+    rows.sort();
+    rows
 }
 
 #[tokio::test(start_paused = true)]
 async fn writes_a_complete_event() {
     let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "job-controller", SetClock::new());
-    recorder.publish(note("pi", "no room"));
+    let recorder = Recorder::new(server.client(), "job-controller", ManualClock::new());
+    recorder.publish(note("pi", "quota exceeded"));
     recorder.flush().await;
     let mut events = server.objects("events");
     assert_eq!(events.len(), 1);
@@ -74,7 +74,7 @@ async fn writes_a_complete_event() {
             "apiVersion": "v1", "kind": "Event",
             "metadata": {"name": null, "namespace": "ns", "resourceVersion": "1"},
             "involvedObject": {"apiVersion": "batch/v1", "kind": "Job", "namespace": "ns", "name": "pi", "uid": "uid-pi"},
-            "reason": "FailedCreate", "message": "no room", "type": "Warning",
+            "reason": "FailedCreate", "message": "quota exceeded", "type": "Warning",
             "source": {"component": "job-controller"}, "reportingComponent": "job-controller",
             "count": 1, "firstTimestamp": "2026-11-23T10:00:00Z", "lastTimestamp": "2026-11-23T10:00:00Z",
         })
@@ -82,9 +82,9 @@ async fn writes_a_complete_event() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repeats_fold_and_others_do_not() {
+async fn deduplicates_only_identical_events() {
     let server = FakeServer::default();
-    let clock = SetClock::new();
+    let clock = ManualClock::new();
     let recorder = Recorder::new(server.client(), "job-controller", clock.clone());
     for message in ["same", "other", "same", "same"] {
         recorder.publish(note("pi", message));
@@ -95,36 +95,36 @@ async fn repeats_fold_and_others_do_not() {
     recorder.publish(EventNote { event_type: EventType::Normal, ..note("pi", "same") });
     recorder.flush().await;
     let row = |message: &str, count, second: u8| (message.to_owned(), count, format!("2026-11-23T10:00:0{second}Z"));
-    assert_eq!(told(&server), [row("other", 1, 1), row("same", 1, 4), row("same", 1, 4), row("same", 3, 3)]);
+    assert_eq!(stored_events(&server), [row("other", 1, 1), row("same", 1, 4), row("same", 1, 4), row("same", 3, 3)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_full_recorder_forgets_soon() {
-    let (soon, late) = (FULL_RECORDER_REST + Duration::from_secs(1), RECORDER_REST + Duration::from_secs(1));
-    let few = 2 * REMEMBERED_AT_REST;
-    for (events, silence, folds) in [(few, soon, true), (few, late, false), (FOLDED_EVENTS, soon, false)] {
-        let (server, clock) = (FakeServer::default(), SetClock::new());
+async fn full_recorder_shrinks_sooner() {
+    let (soon, late) = (FULL_RECORDER_IDLE_TIMEOUT + Duration::from_secs(1), RECORDER_IDLE_TIMEOUT + Duration::from_secs(1));
+    let few = 2 * IDLE_CACHE_ENTRIES;
+    for (events, idle, is_deduplicated) in [(few, soon, true), (few, late, false), (MAX_DEDUP_ENTRIES, soon, false)] {
+        let (server, clock) = (FakeServer::default(), ManualClock::new());
         let recorder = Recorder::new(server.client(), "c", clock.clone());
         for number in 0..events {
             clock.advance(1);
             recorder.publish(note(&number.to_string(), "m"));
             recorder.flush().await;
         }
-        tokio::time::advance(silence).await;
+        tokio::time::advance(idle).await;
         tokio::task::yield_now().await;
-        // The newest are remembered in any case.
+        // The newest entries are always kept.
         for number in [0, events - 1] {
             recorder.publish(note(&number.to_string(), "m"));
         }
         recorder.flush().await;
-        assert_eq!(server.objects("events").len(), events + usize::from(!folds), "{events} Events, {silence:?}");
+        assert_eq!(server.objects("events").len(), events + usize::from(!is_deduplicated), "{events} Events, {idle:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_event_starts_anew() {
+async fn recreates_expired_event() {
     let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "c", SetClock::new());
+    let recorder = Recorder::new(server.client(), "c", ManualClock::new());
     recorder.publish(note("pi", "m"));
     recorder.publish(note("pi", "m"));
     recorder.flush().await;
@@ -143,30 +143,30 @@ async fn an_expired_event_starts_anew() {
 async fn failures_are_retried_or_counted() {
     // (verb, faults, Events afterwards as (message, count), dropped)
     type Row = (&'static str, Vec<Fault>, Vec<(&'static str, i64)>, u64);
-    let unavailable = Fault::Refuse(503, "ServiceUnavailable");
+    let unavailable = Fault::Reject(503, "ServiceUnavailable");
     let rows: Vec<Row> = vec![
         ("create", vec![unavailable.clone()], vec![("m", 2)], 0),
         ("create", vec![Fault::LoseRequest, Fault::Hang], vec![("m", 2)], 0),
-        ("create", vec![Fault::LoseAnswer], vec![("m", 2)], 0),
-        ("create", vec![Fault::Refuse(429, "TooManyRequests")], vec![("m", 2)], 0),
-        // The first note is refused for good, the second one is then the first.
-        ("create", vec![Fault::Refuse(403, "Forbidden")], vec![("m", 1)], 1),
+        ("create", vec![Fault::LoseResponse], vec![("m", 2)], 0),
+        ("create", vec![Fault::Reject(429, "TooManyRequests")], vec![("m", 2)], 0),
+        // The first note is dropped, so the second one creates the Event.
+        ("create", vec![Fault::Reject(403, "Forbidden")], vec![("m", 1)], 1),
         ("create", vec![unavailable.clone(); 5], vec![("m", 1)], 1),
         ("create", vec![unavailable.clone(); 10], vec![], 2),
         ("patch", vec![unavailable.clone(); 4], vec![("m", 2)], 0),
         ("patch", vec![unavailable; 5], vec![("m", 1)], 1),
-        ("patch", vec![Fault::LoseAnswer], vec![("m", 2)], 0),
+        ("patch", vec![Fault::LoseResponse], vec![("m", 2)], 0),
     ];
     for (verb, faults, expected, dropped) in rows {
         let server = FakeServer::default();
         for fault in &faults {
             server.fail_next(verb, fault.clone());
         }
-        let recorder = Recorder::new(server.client(), "c", SetClock::new());
+        let recorder = Recorder::new(server.client(), "c", ManualClock::new());
         recorder.publish(note("pi", "m"));
         recorder.publish(note("pi", "m"));
         recorder.flush().await;
-        let found: Vec<(String, i64)> = told(&server).into_iter().map(|(message, count, _)| (message, count)).collect();
+        let found: Vec<(String, i64)> = stored_events(&server).into_iter().map(|(message, count, _)| (message, count)).collect();
         let expected: Vec<(String, i64)> = expected.iter().map(|(message, count)| ((*message).to_owned(), *count)).collect();
         assert_eq!(found, expected, "{verb} {faults:?}");
         assert_eq!(recorder.dropped(), dropped, "{verb} {faults:?}");
@@ -176,37 +176,37 @@ async fn failures_are_retried_or_counted() {
 #[tokio::test(start_paused = true)]
 async fn a_full_queue_drops_and_counts() {
     let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "c", SetClock::new());
+    let recorder = Recorder::new(server.client(), "c", ManualClock::new());
     // Nothing is awaited between the calls, so the task has no chance to empty the queue.
-    for number in 0..QUEUED_EVENTS + 7 {
+    for number in 0..MAX_QUEUED_EVENTS + 7 {
         recorder.publish(note(&number.to_string(), "m"));
     }
     assert_eq!(recorder.dropped(), 7);
     recorder.flush().await;
-    assert_eq!(server.objects("events").len(), QUEUED_EVENTS);
+    assert_eq!(server.objects("events").len(), MAX_QUEUED_EVENTS);
 }
 
-/// Normal Events must not keep a Warning out: neither those beyond their pace, nor those within it that the server is too busy for.
+/// Normal Events must not displace a warning, whether or not they exceed the rate limit.
 #[tokio::test(start_paused = true)]
-async fn what_is_too_much_takes_no_place_in_the_queue() {
+async fn reserves_queue_capacity_for_warnings() {
     for seconds_between in [0, 1] {
-        let (server, clock) = (FakeServer::default(), SetClock::new());
+        let (server, clock) = (FakeServer::default(), ManualClock::new());
         let recorder = Recorder::new(server.client(), "c", clock.clone());
-        for number in 0..=QUEUED_EVENTS {
+        for number in 0..=MAX_QUEUED_EVENTS {
             clock.advance(seconds_between);
             recorder.publish(EventNote { event_type: EventType::Normal, ..note(&number.to_string(), "m") });
         }
         recorder.publish(note("pi", "important"));
         recorder.flush().await;
-        assert!(told(&server).iter().any(|(message, ..)| message == "important"), "{seconds_between}");
+        assert!(stored_events(&server).iter().any(|(message, ..)| message == "important"), "{seconds_between}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn names_are_valid_distinct_and_replay() {
+async fn names_are_valid_distinct_and_deterministic() {
     async fn names() -> Vec<String> {
         let server = FakeServer::default();
-        let recorder = Recorder::on_host(server.client(), "kubelet", "n1", SetClock::new());
+        let recorder = Recorder::with_host(server.client(), "kubelet", "n1", ManualClock::new());
         let long = format!("{}.{}", "a".repeat(235), "b".repeat(17));
         for (name, message) in [("pi", "1"), ("pi", "2"), ("e", "1"), (&long, "1")] {
             recorder.publish(note(name, message));
@@ -227,10 +227,10 @@ async fn names_are_valid_distinct_and_replay() {
 #[tokio::test(start_paused = true)]
 async fn cluster_objects_and_long_messages() {
     let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "c", SetClock::new());
-    let mut about_node = note("n1", &"é".repeat(600));
-    about_node.object.namespace = None;
-    recorder.publish(about_node);
+    let recorder = Recorder::new(server.client(), "c", ManualClock::new());
+    let mut node_event = note("n1", &"é".repeat(600));
+    node_event.object.namespace = None;
+    recorder.publish(node_event);
     recorder.flush().await;
     let event = &server.objects("events")[0];
     assert_eq!(event["metadata"]["namespace"], "default");
@@ -238,39 +238,39 @@ async fn cluster_objects_and_long_messages() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_last_clone_leaves_nothing_unwritten() {
+async fn drains_queue_after_drop() {
     let server = FakeServer::default();
-    let recorder = Recorder::new(server.client(), "c", SetClock::new());
-    recorder.publish(note("pi", "last words"));
+    let recorder = Recorder::new(server.client(), "c", ManualClock::new());
+    recorder.publish(note("pi", "final message"));
     drop(recorder);
     while server.objects("events").is_empty() {
         tokio::task::yield_now().await;
     }
-    assert_eq!(told(&server).len(), 1);
+    assert_eq!(stored_events(&server).len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_does_not_answer_holds_nobody_up() {
-    for (answers, seconds, written) in [(false, LAST_EVENTS_PATIENCE.as_secs(), 0), (true, 0, 20)] {
+async fn finish_times_out_on_unresponsive_server() {
+    for (responds, seconds, written) in [(false, SHUTDOWN_FLUSH_TIMEOUT.as_secs(), 0), (true, 0, 20)] {
         let server = FakeServer::default();
-        let recorder = Recorder::new(server.client(), "kubelet", SetClock::new());
+        let recorder = Recorder::new(server.client(), "kubelet", ManualClock::new());
         for number in 0..20 {
-            if !answers {
+            if !responds {
                 server.fail_next("create", Fault::Hang);
             }
             recorder.publish(note(&number.to_string(), "m"));
         }
-        let begun = tokio::time::Instant::now();
+        let start = tokio::time::Instant::now();
         recorder.finish().await;
-        assert_eq!((begun.elapsed().as_secs(), told(&server).len()), (seconds, written));
+        assert_eq!((start.elapsed().as_secs(), stored_events(&server).len()), (seconds, written));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn events_of_one_object_sort_by_name_as_they_happened() {
+async fn event_names_sort_chronologically() {
     let server = FakeServer::default();
-    // The clock stands still: nothing but the name tells the order.
-    let recorder = Recorder::new(server.client(), "kubelet", SetClock::new());
+    // The clock is frozen, so only the names encode the order.
+    let recorder = Recorder::new(server.client(), "kubelet", ManualClock::new());
     let published: Vec<String> = (0..9).map(|number| format!("message {number}")).collect();
     for message in &published {
         recorder.publish(note("pi", message));

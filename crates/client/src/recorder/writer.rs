@@ -1,7 +1,4 @@
-//! Turns notes into writes: a create for a new Event, a patch of count and lastTimestamp for a repeat.
-//!
-//! In: notes, one at a time. Out: requests, retried a bounded number of times while the server may recover. Never: an unbounded wait for
-//! one note.
+//! Writes Events with bounded retries: a create for a new Event, and a patch for a repeat.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,20 +12,20 @@ use kube::{Client, Error};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
-use super::aggregate::Similar;
-use super::dedup::{Folds, Identity, Written, object_hash};
+use super::aggregate::Aggregator;
+use super::dedup::{DedupCache, EventKey, StoredEvent, object_hash};
 use super::{EventNote, MESSAGE_LIMIT};
 use crate::backoff::RetryLimits;
 use crate::metadata_only;
 use crate::patch::{Patch, is_already_exists, is_not_found, is_transient};
 
-/// How often one note is tried before it is dropped.
+/// Write attempts before an Event is dropped.
 pub const EVENT_ATTEMPTS: u32 = 5;
-/// Delays between the tries.
+/// Backoff between attempts.
 pub const EVENT_RETRY: RetryLimits = RetryLimits { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
-/// A try without an answer after this long has failed.
+/// Timeout for one attempt.
 pub const EVENT_WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Events of objects without a namespace live here, as upstream's do.
+/// The namespace for Events of cluster-scoped objects, as upstream.
 const CLUSTER_SCOPED_NAMESPACE: &str = "default";
 /// Length limit of object names.
 const NAME_LIMIT: usize = 253;
@@ -39,63 +36,63 @@ pub(super) struct Writer {
     client: Client,
     source: EventSource,
     dropped: Arc<AtomicU64>,
-    /// Of these, by this writer since it last had a rest.
-    given_up: u64,
-    folds: Folds,
-    similar: Similar,
-    /// Microsecond of the newest name: no two names of this writer share one.
-    last_named: u64,
+    /// Events dropped because of write errors since the recorder was last idle.
+    failed_writes: u64,
+    dedup: DedupCache,
+    aggregator: Aggregator,
+    /// The timestamp of the latest Event name. Strictly increasing, so names are unique.
+    last_name_micros: u64,
 }
 
 impl Writer {
     pub(super) fn new(client: Client, source: EventSource, dropped: Arc<AtomicU64>) -> Self {
-        Writer { client, source, dropped, given_up: 0, folds: Folds::default(), similar: Similar::default(), last_named: 0 }
+        Writer { client, source, dropped, failed_writes: 0, dedup: DedupCache::default(), aggregator: Aggregator::default(), last_name_micros: 0 }
     }
 
-    /// Whether it has to forget an Event to remember another.
+    /// Returns `true` if the deduplication cache is at capacity.
     pub(super) fn is_full(&self) -> bool {
-        self.folds.is_full()
+        self.dedup.is_full()
     }
 
-    pub(super) fn rest(&mut self) {
-        self.folds.keep_latest(super::REMEMBERED_AT_REST);
-        self.similar.rest();
-        self.given_up = 0;
+    pub(super) fn shrink(&mut self) {
+        self.dedup.keep_latest(super::IDLE_CACHE_ENTRIES);
+        self.aggregator.shrink();
+        self.failed_writes = 0;
     }
 
     fn component(&self) -> &str {
         self.source.component.as_deref().unwrap_or_default()
     }
 
-    /// `now`: when it happened, however many tries it takes to write it.
+    /// Writes one Event. `now` is the time it was published.
     pub(super) async fn write(&mut self, mut note: EventNote, now: Timestamp) {
-        let identity = self.similar.combine(&mut note, now);
-        cut(&mut note.message, MESSAGE_LIMIT);
-        // Kept over the tries: a create whose answer was lost is recognised by its name.
-        let microsecond = u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_named + 1);
-        self.last_named = microsecond;
+        let key = self.aggregator.combine(&mut note, now);
+        truncate(&mut note.message, MESSAGE_LIMIT);
+        // Reuse the name on retries, so that a lost response does not cause a duplicate.
+        let microsecond = u64::try_from(now.as_microsecond()).unwrap_or(0).max(self.last_name_micros + 1);
+        self.last_name_micros = microsecond;
         for attempt in 0..EVENT_ATTEMPTS {
-            let tried = timeout(EVENT_WRITE_TIMEOUT, self.try_write(&note, identity, microsecond, now, attempt > 0));
-            let reason = match tried.await {
-                Ok(Ok(written)) => return self.folds.insert(identity, now, written),
+            let request = timeout(EVENT_WRITE_TIMEOUT, self.try_write(&note, key, microsecond, now, attempt > 0));
+            let reason = match request.await {
+                Ok(Ok(stored)) => return self.dedup.insert(key, now, stored),
                 Ok(Err(error)) if !is_transient(&error) => {
-                    return self.give_up(&note, &error.to_string());
+                    return self.record_drop(&note, &error.to_string());
                 }
                 Ok(Err(error)) => error.to_string(),
-                Err(_) => "no answer in time".to_owned(),
+                Err(_) => "request timed out".to_owned(),
             };
             if attempt + 1 == EVENT_ATTEMPTS {
-                return self.give_up(&note, &reason);
+                return self.record_drop(&note, &reason);
             }
             sleep(EVENT_RETRY.delay(attempt)).await;
         }
     }
 
-    fn give_up(&mut self, note: &EventNote, cause: &str) {
+    fn record_drop(&mut self, note: &EventNote, cause: &str) {
         let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
-        self.given_up += 1;
-        // A full store refuses thousands: the first is told, the second, the fourth, and so on.
-        if !self.given_up.is_power_of_two() {
+        self.failed_writes += 1;
+        // Log at powers of two, because a full store can reject thousands.
+        if !self.failed_writes.is_power_of_two() {
             return;
         }
         tracing::warn!(
@@ -104,43 +101,43 @@ impl Writer {
             reason = note.reason,
             message = note.message,
             cause,
-            "an Event was dropped: it could not be written"
+            "dropped an Event: write failed"
         );
     }
 
     async fn try_write(
         &mut self,
         note: &EventNote,
-        identity: Identity,
+        key: EventKey,
         microsecond: u64,
         now: Timestamp,
         is_retry: bool,
-    ) -> Result<Written, Error> {
+    ) -> Result<StoredEvent, Error> {
         let namespace = note.object.namespace.as_deref().filter(|namespace| !namespace.is_empty());
         let api: Api<Event> = Api::namespaced(self.client.clone(), namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE));
-        if let Some((_, known)) = self.folds.get(identity) {
-            let count = known.count.saturating_add(1);
+        if let Some((_, existing)) = self.dedup.get(key) {
+            let count = existing.count.saturating_add(1);
             let repeat = Patch::Merge(json!({ "count": count, "lastTimestamp": Time(now), "message": note.message }));
-            match metadata_only::patch(&api, &self.event_name(note, known.microsecond), self.component(), &repeat).await {
+            match metadata_only::patch(&api, &self.event_name(note, existing.microsecond), self.component(), &repeat).await {
                 Ok(_) => {
-                    return Ok(Written { count, ..known });
+                    return Ok(StoredEvent { count, ..existing });
                 }
-                // It expired on the server: this is the first of a new one.
-                Err(error) if is_not_found(&error) => self.folds.remove(identity),
+                // The Event expired on the server, so create a new one.
+                Err(error) if is_not_found(&error) => self.dedup.remove(key),
                 Err(error) => return Err(error),
             }
         }
-        let event = self.event(note, &self.event_name(note, microsecond), api_namespace(namespace), now);
-        let written = Written { microsecond, count: 1 };
+        let event = self.build_event(note, &self.event_name(note, microsecond), api_namespace(namespace), now);
+        let stored = StoredEvent { microsecond, count: 1 };
         match metadata_only::create(&api, self.component(), &event).await {
-            Ok(_) => Ok(written),
-            // The try before had come through, only its answer was lost.
-            Err(error) if is_retry && is_already_exists(&error) => Ok(written),
+            Ok(_) => Ok(stored),
+            // An earlier attempt succeeded, but its response was lost.
+            Err(error) if is_retry && is_already_exists(&error) => Ok(stored),
             Err(error) => Err(error),
         }
     }
 
-    fn event(&self, note: &EventNote, name: &str, namespace: &str, now: Timestamp) -> Event {
+    fn build_event(&self, note: &EventNote, name: &str, namespace: &str, now: Timestamp) -> Event {
         Event {
             metadata: ObjectMeta { name: Some(name.to_owned()), namespace: Some(namespace.to_owned()), ..ObjectMeta::default() },
             involved_object: note.object.clone(),
@@ -157,16 +154,19 @@ impl Writer {
         }
     }
 
-    /// `<object name>.<16 hexadecimal digits>`: the time in microseconds, then digits that tell sources apart. Events of one object so sort
-    /// by name in the order they happened: clients list by name, and times inside an Event have only whole seconds.
+    /// Builds `<object name>.<16 hex digits>` from the time in microseconds and a hash of the
+    /// source.
+    ///
+    /// Names sort chronologically, which matters because lists are ordered by name and Event
+    /// timestamps have only second precision.
     fn event_name(&self, note: &EventNote, microsecond: u64) -> String {
         let object = &note.object;
         let mut hash = object_hash(object);
         hash.add_text(self.source.component.as_deref());
         hash.add_text(self.source.host.as_deref());
         let mut stem = object.name.clone().unwrap_or_default();
-        cut(&mut stem, NAME_LIMIT - SUFFIX_LENGTH);
-        // A label of a name may not end in these.
+        truncate(&mut stem, NAME_LIMIT - SUFFIX_LENGTH);
+        // A DNS label must not end in these characters.
         stem.truncate(stem.trim_end_matches(['.', '-']).len());
         format!("{stem}.{microsecond:013x}{:03x}", hash.0 & 0xfff)
     }
@@ -176,8 +176,8 @@ fn api_namespace(namespace: Option<&str>) -> &str {
     namespace.unwrap_or(CLUSTER_SCOPED_NAMESPACE)
 }
 
-/// Cuts to at most `limit` bytes, at a character's end.
-fn cut(text: &mut String, limit: usize) {
+/// Truncates to at most `limit` bytes, on a character boundary.
+fn truncate(text: &mut String, limit: usize) {
     let mut end = limit.min(text.len());
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -190,10 +190,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cuts_between_characters() {
+    fn truncates_on_char_boundary() {
         for (text, limit, expected) in [("abc", 5, "abc"), ("abc", 2, "ab"), ("aé", 2, "a")] {
             let mut text = text.to_owned();
-            cut(&mut text, limit);
+            truncate(&mut text, limit);
             assert_eq!(text, expected);
         }
     }

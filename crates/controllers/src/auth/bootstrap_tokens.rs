@@ -1,12 +1,12 @@
-//! Sees to bootstrap tokens: ends those that have expired, has the others sign the cluster's description.
+//! The bootstrap token controller: deletes expired tokens and signs the `cluster-info` ConfigMap
+//! with the others.
 //!
-//! In: changes of Secrets in `kube-system` and of the ConfigMap `cluster-info`, the clock. Out: deletions, one patch. Never: decides (that
-//! is `reconcile::bootstrap_tokens`).
+//! The decisions are made by `piecework_reconcile::bootstrap_tokens`.
 
 use crate::{
     Tasks,
     informers::Informers,
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes::{self, FIELD_MANAGER},
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -23,52 +23,52 @@ use piecework_reconcile::bootstrap_tokens::reconcile;
 use serde_json::json;
 use std::sync::Arc;
 
-/// Index of the Secrets that are bootstrap tokens, by the namespace that all of them are in.
+/// The index of bootstrap token Secrets, keyed by their common namespace.
 const TOKENS: &str = "tokens";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    // One key: all tokens sign the same text.
-    let queue: Workqueue<()> = Workqueue::new(CATCH_UP);
-    tasks.follow_clock(&queue);
+    // Use a single key, because all tokens sign the same ConfigMap.
+    let queue: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
+    tasks.requeue_on_clock_jump(&queue);
     let secrets = &mut informers.secrets;
     secrets.informer.add_index(TOKENS, |secret: &Secret| {
-        let of_token = is_token(secret).then(|| NAMESPACE.to_owned());
-        of_token.into_iter().collect()
+        let index_value = is_token(secret).then(|| NAMESPACE.to_owned());
+        index_value.into_iter().collect()
     });
-    // Of all others only the metadata is looked at, and their data may be much.
+    // Other Secrets can be large, and only their metadata is needed.
     secrets.informer.set_transform(|secret| {
         if !is_token(secret) {
             secret.data = None;
         }
     });
-    let changed = queue.clone();
+    let handler_queue = queue.clone();
     secrets.informer.add_handler(move |delta: &Delta<Secret>| {
         if is_token(delta.object()) {
-            changed.add(());
+            handler_queue.add(());
         }
     });
     let config_maps = &mut informers.config_maps;
     config_maps.informer.set_transform(|map| {
-        if !is_description(map) {
+        if !is_cluster_info(map) {
             (map.data, map.binary_data) = (None, None);
         }
     });
-    let changed = queue.clone();
+    let handler_queue = queue.clone();
     config_maps.informer.add_handler(move |delta: &Delta<ConfigMap>| {
-        if is_description(delta.object()) {
-            changed.add(());
+        if is_cluster_info(delta.object()) {
+            handler_queue.add(());
         }
     });
-    let shell = Arc::new(Shell {
+    let controller = Arc::new(BootstrapTokenController {
         client: client.clone(),
         clock: clock.clone(),
         secrets: informers.secrets.cache.clone(),
         config_maps: informers.config_maps.cache.clone(),
     });
     tasks.spawn(async move {
-        shell.secrets.synced().await;
-        shell.config_maps.synced().await;
-        work(queue, "bootstrap tokens", |()| shell.sync()).await;
+        controller.secrets.synced().await;
+        controller.config_maps.synced().await;
+        run_worker(queue, "bootstrap tokens", |()| controller.sync()).await;
     });
 }
 
@@ -77,20 +77,20 @@ fn is_token(secret: &Secret) -> bool {
     metadata.namespace.as_deref() == Some(NAMESPACE) && metadata.name.as_deref().is_some_and(|name| name.starts_with(SECRET_PREFIX))
 }
 
-/// What a machine that wants to join reads first.
-fn is_description(map: &ConfigMap) -> bool {
+/// Returns `true` for the ConfigMap that joining nodes use for discovery.
+fn is_cluster_info(map: &ConfigMap) -> bool {
     map.metadata.name.as_deref() == Some(CLUSTER_INFO) && map.metadata.namespace.as_deref() == Some(CLUSTER_INFO_NAMESPACE)
 }
 
-struct Shell {
+struct BootstrapTokenController {
     client: Client,
     clock: Arc<dyn Clock>,
     secrets: Cache<Secret>,
     config_maps: Cache<ConfigMap>,
 }
 
-impl Shell {
-    async fn sync(&self) -> Result<Again, kube::Error> {
+impl BootstrapTokenController {
+    async fn sync(&self) -> Result<Requeue, kube::Error> {
         let now = self.clock.now();
         let info = self.config_maps.get(&format!("{CLUSTER_INFO_NAMESPACE}/{CLUSTER_INFO}"));
         let plan = reconcile(&self.secrets.by_index(TOKENS, NAMESPACE), info.as_deref(), now);
@@ -103,11 +103,11 @@ impl Shell {
             let document = json!({"metadata": {"resourceVersion": info.metadata.resource_version}, "data": plan.entries});
             match patch(&api, CLUSTER_INFO, FIELD_MANAGER, &Patch::Merge(document)).await {
                 Ok(_) => {}
-                // The change that made it so brings us back.
+                // The conflicting change triggers another sync.
                 Err(error) if is_conflict(&error) || is_not_found(&error) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(Again::at(plan.again, now))
+        Ok(Requeue::at(plan.requeue_at, now))
     }
 }

@@ -1,12 +1,13 @@
-//! Sees to certificate requests: approves what machines send by themselves, signs what is approved, removes what has done its service.
+//! Approves, signs and cleans up CertificateSigningRequests.
 //!
-//! In: changes of requests, Nodes, the clock; an authority. Out: approvals, certificates, deletions. Never: decides (that is
-//! `reconcile::certificates`); approves for somebody who may not have it (the API server is asked); the authority's key.
+//! `piecework_reconcile::certificates` makes the decisions. A node's request is approved
+//! automatically only if a SubjectAccessReview allows it. The CA key stays behind
+//! [`CertificateSigner`].
 
 use crate::{
     Tasks,
     informers::Informers,
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes,
 };
 use k8s_openapi::{
@@ -31,20 +32,21 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    certificates::{Signature, expiry, recognise, sign},
+    certificates::{SigningDecision, expiry, recognise, sign},
     ownership::ObjectRef,
 };
 use std::{fmt::Debug, sync::Arc};
 
-/// Who signs.
-pub trait Authority: Send + Sync + Debug {
-    /// The certificate (PEM) for an approved request.
+/// A CA that issues certificates.
+pub trait CertificateSigner: Send + Sync + Debug {
+    /// Issues a PEM certificate for an approved request.
     ///
     /// # Errors
-    /// What of the request is not issued.
+    ///
+    /// Returns [`SignError::Rejected`] if the CA does not issue the requested certificate.
     fn sign(&self, request: &Request, usages: &[String], seconds: Option<i64>) -> Result<String, SignError>;
-    /// Names and addresses of API servers: no node gets a certificate for one.
-    fn reserved(&self) -> Vec<String>;
+    /// Returns the API servers' names and addresses, which node certificates must not contain.
+    fn reserved_names(&self) -> Vec<String>;
 }
 
 /// A failure to issue a certificate. Its message goes into the request's `Failed` condition.
@@ -55,100 +57,100 @@ pub enum SignError {
     Rejected(Box<dyn std::error::Error + Send + Sync>),
 }
 
-pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, authority: Arc<dyn Authority>, tasks: &mut Tasks) {
-    let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
-    tasks.follow_clock(&queue);
-    let added = queue.clone();
-    // Nobody else follows requests.
+pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, signer: Arc<dyn CertificateSigner>, tasks: &mut Tasks) {
+    let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
+    tasks.requeue_on_clock_jump(&queue);
+    let handler_queue = queue.clone();
+    // No other controller needs this informer.
     let (mut informer, requests) = Informer::new(Api::<CertificateSigningRequest>::all(client.clone()), ListParams::default());
     informer.add_handler(move |delta: &Delta<CertificateSigningRequest>| {
         if !matches!(delta, Delta::Deleted(_)) {
-            added.add(object_key(&delta.object().metadata));
+            handler_queue.add(object_key(&delta.object().metadata));
         }
     });
-    // A request for a serving certificate may come before the Node says where it is.
-    let (added, known) = (queue.clone(), requests.clone());
+    // A serving certificate may be requested before the Node reports its addresses.
+    let (handler_queue, cached_requests) = (queue.clone(), requests.clone());
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
         let addresses = |node: &Node| node.status.as_ref().and_then(|status| status.addresses.clone());
-        let moved = match delta {
+        let addresses_changed = match delta {
             Delta::Updated { old, new } => addresses(old) != addresses(new),
             Delta::Added(_) | Delta::Deleted(_) => true,
         };
-        if moved {
-            known.list().iter().for_each(|request| added.add(object_key(&request.metadata)));
+        if addresses_changed {
+            cached_requests.list().iter().for_each(|request| handler_queue.add(object_key(&request.metadata)));
         }
     });
-    let shell = Arc::new(Shell { client: client.clone(), clock: clock.clone(), authority, requests, nodes: informers.nodes.cache.clone() });
+    let controller = Arc::new(CertificateController { client: client.clone(), clock: clock.clone(), signer, requests, nodes: informers.nodes.cache.clone() });
     tasks.spawn(async move {
         informer.run().await;
     });
     tasks.spawn(async move {
-        shell.requests.synced().await;
-        shell.nodes.synced().await;
-        work(queue, "certificates", |key| shell.sync(key)).await;
+        controller.requests.synced().await;
+        controller.nodes.synced().await;
+        run_worker(queue, "certificates", |key| controller.sync(key)).await;
     });
 }
 
-struct Shell {
+struct CertificateController {
     client: Client,
     clock: Arc<dyn Clock>,
-    authority: Arc<dyn Authority>,
+    signer: Arc<dyn CertificateSigner>,
     requests: Cache<CertificateSigningRequest>,
     nodes: Cache<Node>,
 }
 
-impl Shell {
-    async fn sync(&self, key: String) -> Result<Again, kube::Error> {
+impl CertificateController {
+    async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
         let Some(request) = self.requests.get(&key).filter(|request| request.metadata.deletion_timestamp.is_none()) else {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         };
         let now = self.clock.now();
         let expiry = expiry(&request);
-        let written = if expiry.is_some_and(|at| at <= now) {
+        let result = if expiry.is_some_and(|time| time <= now) {
             let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
-            writes::delete(&api, &ObjectRef::of(&request.metadata), PropagationPolicy::Background).await.map(drop)
+            writes::delete(&api, &ObjectRef::from_meta(&request.metadata), PropagationPolicy::Background).await.map(drop)
         } else {
-            self.advance(&request).await
+            self.approve_or_sign(&request).await
         };
-        match written {
+        match result {
             Ok(()) => {}
-            // Another picture will come.
-            Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Again::No),
+            // The conflicting change triggers another sync.
+            Err(error) if is_conflict(&error) || is_not_found(&error) => return Ok(Requeue::No),
             Err(error) => return Err(error),
         }
-        Ok(Again::at(expiry.filter(|at| *at > now), now))
+        Ok(Requeue::at(expiry.filter(|time| *time > now), now))
     }
 
-    async fn advance(&self, request: &CertificateSigningRequest) -> Result<(), kube::Error> {
-        if let Some(approval) = recognise(request, &self.nodes.list(), &self.authority.reserved()) {
-            for right in approval.rights {
-                if self.may_create(request, right).await? {
-                    return self.decide(request, "approval", "Approved", "AutoApproved", approval.message.to_owned()).await;
+    async fn approve_or_sign(&self, request: &CertificateSigningRequest) -> Result<(), kube::Error> {
+        if let Some(approval) = recognise(request, &self.nodes.list(), &self.signer.reserved_names()) {
+            for subresource in approval.subresources {
+                if self.is_authorized(request, subresource).await? {
+                    return self.add_condition(request, "approval", "Approved", "AutoApproved", approval.message.to_owned()).await;
                 }
             }
             return Ok(());
         }
         match sign(request) {
-            Signature::None => Ok(()),
-            Signature::Fail { reason, message } => self.decide(request, "status", "Failed", reason, message).await,
-            Signature::Sign { request: parsed, usages, seconds } => match self.authority.sign(&parsed, &usages, seconds) {
+            SigningDecision::None => Ok(()),
+            SigningDecision::Fail { reason, message } => self.add_condition(request, "status", "Failed", reason, message).await,
+            SigningDecision::Sign { request: parsed, usages, seconds } => match self.signer.sign(&parsed, &usages, seconds) {
                 Ok(certificate) => {
                     let mut signed = request.clone();
                     signed.status.get_or_insert_default().certificate = Some(ByteString(certificate.into_bytes()));
                     self.write(&signed, "status").await
                 }
-                Err(why) => self.decide(request, "status", "Failed", "SignerValidationFailure", why.to_string()).await,
+                Err(error) => self.add_condition(request, "status", "Failed", "SignerValidationFailure", error.to_string()).await,
             },
         }
     }
 
-    /// Asks for who sent the request whether he may have such a certificate.
-    async fn may_create(&self, request: &CertificateSigningRequest, right: &str) -> Result<bool, kube::Error> {
+    /// Checks whether the requester may create the given CSR subresource.
+    async fn is_authorized(&self, request: &CertificateSigningRequest, subresource: &str) -> Result<bool, kube::Error> {
         let spec = &request.spec;
         let attributes = ResourceAttributes {
             group: Some("certificates.k8s.io".into()),
             resource: Some("certificatesigningrequests".into()),
-            subresource: Some(right.into()),
+            subresource: Some(subresource.into()),
             verb: Some("create".into()),
             ..ResourceAttributes::default()
         };
@@ -164,21 +166,21 @@ impl Shell {
             ..SubjectAccessReview::default()
         };
         let reviews: Api<SubjectAccessReview> = Api::all(self.client.clone());
-        let answer = reviews.create(&PostParams::default(), &review).await?;
-        Ok(answer.status.is_some_and(|status| status.allowed))
+        let response = reviews.create(&PostParams::default(), &review).await?;
+        Ok(response.status.is_some_and(|status| status.allowed))
     }
 
-    async fn decide(
+    async fn add_condition(
         &self,
         request: &CertificateSigningRequest,
-        part: &str,
+        subresource: &str,
         kind: &str,
         reason: &str,
         message: String,
     ) -> Result<(), kube::Error> {
-        let mut decided = request.clone();
+        let mut updated = request.clone();
         let time = Some(Time(whole_seconds(self.clock.now())));
-        decided.status.get_or_insert_default().conditions.get_or_insert_default().push(CertificateSigningRequestCondition {
+        updated.status.get_or_insert_default().conditions.get_or_insert_default().push(CertificateSigningRequestCondition {
             type_: kind.into(),
             status: "True".into(),
             reason: Some(reason.into()),
@@ -186,13 +188,13 @@ impl Shell {
             last_update_time: time.clone(),
             last_transition_time: time,
         });
-        self.write(&decided, part).await
+        self.write(&updated, subresource).await
     }
 
-    /// Replaces one part, on the version that the decision saw.
-    async fn write(&self, request: &CertificateSigningRequest, part: &str) -> Result<(), kube::Error> {
+    /// Replaces a subresource, conditional on the cached resource version.
+    async fn write(&self, request: &CertificateSigningRequest, subresource: &str) -> Result<(), kube::Error> {
         let api: Api<CertificateSigningRequest> = Api::all(self.client.clone());
         let name = request.metadata.name.as_deref().unwrap_or_default();
-        api.replace_subresource(part, name, &PostParams::default(), request).await.map(drop)
+        api.replace_subresource(subresource, name, &PostParams::default(), request).await.map(drop)
     }
 }

@@ -1,13 +1,12 @@
-//! Carries out a CronJob's plan, stage by stage, through the API.
+//! Applies a CronJob plan through the API.
 //!
-//! In: the CronJob the plan was made for, the plan. Out: writes, Events after success. Never: another order, a stage after a failed one,
-//! unless that was `DeleteHistory`.
+//! Stages run in order and stop at the first failure, except that `DeleteHistory` is best effort.
 
-use super::write_cache::Written;
+use super::write_cache::WriteCache;
 use crate::{
     limits::CRON_HISTORY_FAILURES,
     metrics::Metrics,
-    writes::{self, Done, namespace_terminating, parameters, said},
+    writes::{self, WriteOutcome, is_namespace_terminating, post_params, error_message},
 };
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use kube::{Client, Error, api::PropagationPolicy};
@@ -29,29 +28,32 @@ use std::{
     time::Duration,
 };
 
+/// Executes CronJob plans and publishes their Events.
 pub struct Applier {
     client: Client,
     recorder: Recorder,
-    written: Written,
+    write_cache: WriteCache,
     metrics: Arc<Metrics>,
-    /// Of old Jobs, so far.
+    /// The total number of failed history deletions.
     failed_deletions: AtomicUsize,
 }
 
-/// One plan on its way.
-struct Run<'a> {
+/// The state of one plan being applied.
+struct PlanRun<'a> {
     applier: &'a Applier,
-    /// With the resourceVersion of the last write.
+    /// Carries the resource version of the last write.
     cron_job: CronJob,
     jobs: Api<Job>,
 }
 
 impl Applier {
-    pub fn new(client: Client, recorder: Recorder, written: Written, metrics: Arc<Metrics>) -> Self {
-        Applier { client, recorder, written, metrics, failed_deletions: AtomicUsize::new(0) }
+    /// Creates an applier that records its writes in `write_cache`.
+    pub fn new(client: Client, recorder: Recorder, write_cache: WriteCache, metrics: Arc<Metrics>) -> Self {
+        Applier { client, recorder, write_cache, metrics, failed_deletions: AtomicUsize::new(0) }
     }
 
-    pub fn tell(&self, cron_job: &CronJob, event: Event) {
+    /// Publishes an Event for `cron_job`.
+    pub fn publish_event(&self, cron_job: &CronJob, event: Event) {
         let event_type = if event.warning { EventType::Warning } else { EventType::Normal };
         let (object, reason) = (object_reference(cron_job), event.reason.to_owned());
         self.recorder.publish(EventNote { object, event_type, reason, message: event.message });
@@ -63,41 +65,46 @@ impl Applier {
     /// Fails if the request does, for example because the CronJob has changed since it was read.
     pub async fn replace_status(&self, cron_job: &CronJob) -> Result<CronJob, Error> {
         let api: Api<CronJob> = Api::namespaced(self.client.clone(), cron_job.metadata.namespace.as_deref().unwrap_or_default());
-        let stored = api.replace_status(cron_job.metadata.name.as_deref().unwrap_or_default(), &parameters(), cron_job).await?;
-        self.written.note(&stored.metadata);
+        let stored = api.replace_status(cron_job.metadata.name.as_deref().unwrap_or_default(), &post_params(), cron_job).await?;
+        self.write_cache.record(&stored.metadata);
         Ok(stored)
     }
 
-    /// Out: whether old Jobs are left that should go. That is no error, whose delay would take the place of the next scheduled time.
+    /// Applies `plan` and returns `true` if history cleanup must be retried. That is not an error,
+    /// because backoff would override the next scheduled time.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any other stage fails.
     pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<bool, Error> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
-        let mut run = Run { applier: self, cron_job: cron_job.clone(), jobs: Api::namespaced(self.client.clone(), namespace) };
+        let mut run = PlanRun { applier: self, cron_job: cron_job.clone(), jobs: Api::namespaced(self.client.clone(), namespace) };
         let uid = ownership::uid(&cron_job.metadata);
-        let news = |event: &Event| !event.is_about_one_run() || self.written.is_news(uid, event.reason, &event.message);
-        plan.events.into_iter().filter(news).for_each(|event| run.tell(event));
-        let mut is_history_left = false;
+        let should_publish = |event: &Event| !event.is_about_one_run() || self.write_cache.record_event(uid, event.reason, &event.message);
+        plan.events.into_iter().filter(should_publish).for_each(|event| run.publish_event(event));
+        let mut needs_history_retry = false;
         for stage in plan.stages {
-            let name = name_of(&stage);
+            let name = stage_name(&stage);
             match stage {
                 Stage::WriteStatus { status, events } => {
                     run.write_status(status).await?;
-                    events.into_iter().for_each(|event| run.tell(event));
+                    events.into_iter().for_each(|event| run.publish_event(event));
                 }
                 Stage::DeleteJobs(jobs) => {
                     for job in jobs {
                         run.delete(&job).await?;
                     }
                 }
-                Stage::DeleteHistory(jobs) => is_history_left = !run.delete_history(jobs).await,
+                Stage::DeleteHistory(jobs) => needs_history_retry = !run.delete_history(jobs).await,
                 Stage::Start(start) => run.start(*start).await?,
             }
-            run.passed(name);
+            run.trace_stage(name);
         }
-        Ok(is_history_left)
+        Ok(needs_history_retry)
     }
 }
 
-fn name_of(stage: &Stage) -> &'static str {
+fn stage_name(stage: &Stage) -> &'static str {
     match stage {
         Stage::WriteStatus { .. } => "WriteStatus",
         Stage::DeleteJobs(_) => "DeleteJobs",
@@ -106,14 +113,14 @@ fn name_of(stage: &Stage) -> &'static str {
     }
 }
 
-impl Run<'_> {
-    /// The crash driver lets servers die at these lines.
-    fn passed(&self, stage: &str) {
+impl PlanRun<'_> {
+    /// Logs a completed stage. Crash tests use these events as crash points.
+    fn trace_stage(&self, stage: &str) {
         tracing::trace!(cron_job = self.cron_job.metadata.name, stage, "applied");
     }
 
-    fn tell(&self, event: Event) {
-        self.applier.tell(&self.cron_job, event);
+    fn publish_event(&self, event: Event) {
+        self.applier.publish_event(&self.cron_job, event);
     }
 
     async fn write_status(&mut self, status: CronJobStatus) -> Result<(), Error> {
@@ -124,26 +131,26 @@ impl Run<'_> {
 
     async fn delete(&self, job: &ObjectRef) -> Result<(), Error> {
         match writes::delete(&self.jobs, job, PropagationPolicy::Background).await {
-            Ok(Done::Now) => self.tell(Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name))),
-            Ok(Done::WasGone) => {}
+            Ok(WriteOutcome::Applied) => self.publish_event(Event::normal("SuccessfulDelete", format!("Deleted job {}", job.name))),
+            Ok(WriteOutcome::AlreadyDeleted) => {}
             Err(error) => {
-                self.tell(Event::warning("FailedDelete", format!("Deleted job: {}", said(&error))));
+                self.publish_event(Event::warning("FailedDelete", format!("Deleted job: {}", error_message(&error))));
                 return Err(error);
             }
         }
         Ok(())
     }
 
-    /// Out: whether all are gone.
+    /// Deletes old Jobs and returns `true` if all deletions succeeded.
     async fn delete_history(&self, mut jobs: Vec<ObjectRef>) -> bool {
-        // Elsewhere after each failure: those that must stay are not to shield the others.
+        // Rotate after failures, so that undeletable Jobs do not block the others.
         let first = self.applier.failed_deletions.load(Ordering::Relaxed).checked_rem(jobs.len()).unwrap_or(0);
         jobs.rotate_left(first);
         let mut failures = 0;
         for job in jobs {
             let Err(error) = self.delete(&job).await else { continue };
             failures += 1;
-            // A webhook that does not answer would take its time for each of them, before the run.
+            // An unresponsive webhook would time out once per Job and delay the next run.
             if is_transient(&error) || failures == CRON_HISTORY_FAILURES {
                 break;
             }
@@ -155,35 +162,36 @@ impl Run<'_> {
     async fn start(&mut self, start: Start) -> Result<(), Error> {
         let name = start.job.metadata.name.clone().unwrap_or_default();
         let uid = ownership::uid(&self.cron_job.metadata).to_owned();
-        // From here until the status lists it, only this says that the Job may exist.
-        self.applier.written.doubt(&uid, Some(name.clone()));
-        let job = match self.jobs.create(&parameters(), &start.job).await {
+        // Until the status lists the Job, this is the only record that it may exist.
+        self.applier.write_cache.set_unconfirmed_job(&uid, Some(name.clone()));
+        let job = match self.jobs.create(&post_params(), &start.job).await {
             Ok(job) => {
-                self.tell(Event::normal("SuccessfulCreate", format!("Created job {name}")));
+                self.publish_event(Event::normal("SuccessfulCreate", format!("Created job {name}")));
                 if let Some(created) = &job.metadata.creation_timestamp {
-                    let late = created.0.duration_since(start.planned);
-                    self.applier.metrics.cron_job_started_after(Duration::try_from(late).unwrap_or(Duration::ZERO));
+                    let delay = created.0.duration_since(start.planned);
+                    self.applier.metrics.record_cron_job_start(Duration::try_from(delay).unwrap_or(Duration::ZERO));
                 }
                 job
             }
             Err(error) if is_already_exists(&error) => {
-                // Made before its status could be written, or somebody else has the name, which then is theirs.
-                let found = self.jobs.get(&name).await?;
-                if !child::controlled(&self.cron_job, &found) {
-                    self.applier.written.doubt(&uid, None);
+                // Either an earlier sync created it and failed to write the status, or an unrelated
+                // Job has the name.
+                let existing = self.jobs.get(&name).await?;
+                if !child::is_controlled(&self.cron_job, &existing) {
+                    self.applier.write_cache.set_unconfirmed_job(&uid, None);
                     return Ok(());
                 }
-                found
+                existing
             }
-            Err(error) if namespace_terminating(&error) => return Ok(()),
+            Err(error) if is_namespace_terminating(&error) => return Ok(()),
             Err(error) => {
-                self.tell(Event::warning("FailedCreate", format!("Error creating job: {}", said(&error))));
+                self.publish_event(Event::warning("FailedCreate", format!("Error creating job: {}", error_message(&error))));
                 return Err(error);
             }
         };
-        self.passed("CreateJob");
-        self.write_status(child::started(&start.status, &job, start.planned)).await?;
-        self.applier.written.doubt(&uid, None);
+        self.trace_stage("CreateJob");
+        self.write_status(child::with_started_job(&start.status, &job, start.planned)).await?;
+        self.applier.write_cache.set_unconfirmed_job(&uid, None);
         Ok(())
     }
 }

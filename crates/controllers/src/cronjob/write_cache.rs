@@ -1,7 +1,5 @@
-//! What this controller wrote, or may have written, so that a decision is never made on an older state from the cache.
-//!
-//! In: stored objects, Jobs that may exist and that nothing stored speaks of. Out: whether a cached CronJob is behind, and which Job to
-//! look for. Never: held across an await; grows beyond the CronJobs that exist.
+//! Tracks the CronJob controller's own writes, so that it never acts on older state from the
+//! informer cache.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use piecework_reconcile::ownership;
@@ -12,32 +10,34 @@ use std::{
 
 type MessageByReason = BTreeMap<&'static str, String>;
 
+/// Recent writes by CronJob UID. Clones share the state.
 #[derive(Clone, Default)]
-pub struct Written {
+pub struct WriteCache {
     versions: Arc<Mutex<BTreeMap<String, Option<u64>>>>,
-    /// By CronJob, the name of a Job that may exist although no status lists it: its creation, or the write of the status after it, was not
-    /// answered.
-    doubted: Arc<Mutex<BTreeMap<String, String>>>,
-    /// By CronJob, the last Events that were published about single runs.
+    /// The name of a Job that may exist but is not in the status, because the create or the
+    /// following status write was not acknowledged.
+    unconfirmed_jobs: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The last published Events about individual runs.
     reported: Arc<Mutex<BTreeMap<String, MessageByReason>>>,
 }
 
-impl Written {
+impl WriteCache {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Option<u64>>> {
         self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn note(&self, stored: &ObjectMeta) {
+    /// Records the resource version of a successful write.
+    pub fn record(&self, stored: &ObjectMeta) {
         self.lock().insert(ownership::uid(stored).to_owned(), ownership::revision(stored));
     }
 
-    /// Whether a later version than this one was written.
-    pub fn is_after(&self, cached: &ObjectMeta) -> bool {
+    /// Returns `true` if a newer version than `cached` was written.
+    pub fn is_stale(&self, cached: &ObjectMeta) -> bool {
         let mut versions = self.lock();
         let uid = ownership::uid(cached);
         match versions.get(uid) {
             Some(written) if *written > ownership::revision(cached) => true,
-            // The cache has caught up: nothing is left to remember.
+            // The cache has caught up.
             Some(_) => {
                 versions.remove(uid);
                 false
@@ -46,29 +46,32 @@ impl Written {
         }
     }
 
-    /// Whether the message differs from the last one with this reason, which it then replaces.
-    pub fn is_news(&self, uid: &str, reason: &'static str, message: &str) -> bool {
+    /// Records an Event and returns `true` if its message differs from the last one with this
+    /// reason.
+    pub fn record_event(&self, uid: &str, reason: &'static str, message: &str) -> bool {
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         reported.entry(uid.to_owned()).or_default().insert(reason, message.to_owned()).as_deref() != Some(message)
     }
 
+    /// Removes all state for a deleted CronJob.
     pub fn forget(&self, uid: &str) {
         self.lock().remove(uid);
         self.reported.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
-        self.doubt(uid, None);
+        self.set_unconfirmed_job(uid, None);
     }
 
-    /// The newest Job that no status lists yet (None: all are).
-    pub fn doubt(&self, uid: &str, job: Option<String>) {
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+    /// Sets or clears the Job that may exist but is not in the status yet.
+    pub fn set_unconfirmed_job(&self, uid: &str, job: Option<String>) {
+        let mut unconfirmed_jobs = self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner);
         match job {
-            Some(job) => doubted.insert(uid.to_owned(), job),
-            None => doubted.remove(uid),
+            Some(job) => unconfirmed_jobs.insert(uid.to_owned(), job),
+            None => unconfirmed_jobs.remove(uid),
         };
     }
 
-    pub fn doubted(&self, uid: &str) -> Option<String> {
-        self.doubted.lock().unwrap_or_else(PoisonError::into_inner).get(uid).cloned()
+    /// Returns the Job that may exist but is not in the status yet.
+    pub fn unconfirmed_job(&self, uid: &str) -> Option<String> {
+        self.unconfirmed_jobs.lock().unwrap_or_else(PoisonError::into_inner).get(uid).cloned()
     }
 }
 
@@ -77,21 +80,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cache_is_behind_until_it_shows_what_was_written() {
+    fn tracks_writes_until_cache_catches_up() {
         let meta = |version: &str| ObjectMeta { uid: Some("u".into()), resource_version: Some(version.into()), ..ObjectMeta::default() };
-        let written = Written::default();
-        assert!(!written.is_after(&meta("7")));
-        written.note(&meta("10"));
-        for (cached, after) in [("9", true), ("9", true), ("10", false), ("9", false)] {
-            assert_eq!(written.is_after(&meta(cached)), after, "{cached}");
+        let cache = WriteCache::default();
+        assert!(!cache.is_stale(&meta("7")));
+        cache.record(&meta("10"));
+        for (cached, is_stale) in [("9", true), ("9", true), ("10", false), ("9", false)] {
+            assert_eq!(cache.is_stale(&meta(cached)), is_stale, "{cached}");
         }
-        written.note(&meta("12"));
-        assert_eq!(["a", "a", "b"].map(|run| written.is_news("u", "Missed", run)), [true, false, true]);
-        assert!(written.is_news("u", "Skipped", "c") && !written.is_news("u", "Missed", "b"));
-        written.doubt("u", Some("j".into()));
-        assert_eq!(written.doubted("u").as_deref(), Some("j"));
-        written.forget("u");
-        assert_eq!(written.doubted("u"), None);
-        assert!(!written.is_after(&meta("11")));
+        cache.record(&meta("12"));
+        assert_eq!(["a", "a", "b"].map(|run| cache.record_event("u", "Missed", run)), [true, false, true]);
+        assert!(cache.record_event("u", "Skipped", "c") && !cache.record_event("u", "Missed", "b"));
+        cache.set_unconfirmed_job("u", Some("j".into()));
+        assert_eq!(cache.unconfirmed_job("u").as_deref(), Some("j"));
+        cache.forget("u");
+        assert_eq!(cache.unconfirmed_job("u"), None);
+        assert!(!cache.is_stale(&meta("11")));
     }
 }

@@ -1,7 +1,8 @@
-//! Keeps Endpoints and EndpointSlices of Services that have a selector, and slices for the Endpoints that people write for the others.
+//! The Endpoints and EndpointSlice controller.
 //!
-//! In: changes of Services, Pods, and of the objects kept. Out: writes of Endpoints and slices. Never: touches slices that somebody else
-//! keeps, or Endpoints that people wrote for a Service without a selector; decides (that is `reconcile::endpoints`).
+//! Maintains both for Services with a selector, and mirrors user-managed Endpoints to slices for
+//! the others. Slices of other controllers are left unchanged. `piecework_reconcile::endpoints`
+//! makes the decisions.
 
 mod service_index;
 
@@ -9,8 +10,8 @@ use crate::{
     Tasks,
     informers::Informers,
     limits,
-    worker::{Again, CATCH_UP, work},
-    writes::{self, namespace_terminating},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
+    writes::{self, is_namespace_terminating},
 };
 use k8s_openapi::{
     api::{
@@ -31,43 +32,43 @@ use piecework_reconcile::{
     endpoints::{self, ENDPOINTS_MANAGED_BY, ENDPOINTS_MANAGER, SERVICE_NAME},
     ownership::ObjectRef,
 };
-use service_index::{is_alias, selector};
+use service_index::{is_external_name, selector};
 use std::sync::Arc;
 
 /// Index of slices by "namespace/service".
 const BY_SERVICE: &str = "service";
-/// Index of Pods that can be behind a Service, by namespace.
+/// Index of Pods that have an endpoint address, by namespace.
 const REACHABLE: &str = "reachable";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Tasks) {
-    let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
+    let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
     informers.endpoint_slices.informer.add_index(BY_SERVICE, |slice: &EndpointSlice| service_key(&slice.metadata).into_iter().collect());
-    let added = queue.clone();
-    informers.services.informer.add_handler(move |delta: &Delta<Service>| added.add(object_key(&delta.object().metadata)));
-    let added = queue.clone();
-    informers.endpoints.informer.add_handler(move |delta: &Delta<Endpoints>| added.add(object_key(&delta.object().metadata)));
-    let added = queue.clone();
+    let handler_queue = queue.clone();
+    informers.services.informer.add_handler(move |delta: &Delta<Service>| handler_queue.add(object_key(&delta.object().metadata)));
+    let handler_queue = queue.clone();
+    informers.endpoints.informer.add_handler(move |delta: &Delta<Endpoints>| handler_queue.add(object_key(&delta.object().metadata)));
+    let handler_queue = queue.clone();
     informers.endpoint_slices.informer.add_handler(move |delta: &Delta<EndpointSlice>| {
         if let Some(key) = service_key(&delta.object().metadata) {
-            added.add(key);
+            handler_queue.add(key);
         }
     });
     let reachable = |pod: &Pod| endpoints::address(pod).and_then(|_| pod.metadata.namespace.clone()).into_iter().collect();
     informers.pods.informer.add_index(REACHABLE, reachable);
     service_index::add_indexes(&mut informers.services.informer);
-    let (added, services) = (queue.clone(), informers.services.cache.clone());
+    let (handler_queue, services) = (queue.clone(), informers.services.cache.clone());
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-        let (old, new) = delta.sides();
+        let (old, new) = delta.old_and_new();
         if let (Some(old), Some(new)) = (old, new)
-            && decisive(old) == decisive(new)
+            && relevant_fields(old) == relevant_fields(new)
         {
             return;
         }
         for pod in [old, new].into_iter().flatten().filter(|pod| endpoints::address(pod).is_some()) {
-            service_index::of(&services, pod).iter().for_each(|service| added.add(object_key(&service.metadata)));
+            service_index::services_for_pod(&services, pod).iter().for_each(|service| handler_queue.add(object_key(&service.metadata)));
         }
     });
-    let shell = Arc::new(Shell {
+    let controller = Arc::new(EndpointsController {
         client: client.clone(),
         services: informers.services.cache.clone(),
         pods: informers.pods.cache.clone(),
@@ -75,10 +76,10 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         slices: informers.endpoint_slices.cache.clone(),
     });
     for _ in 0..limits::ENDPOINTS_WORKERS {
-        let (shell, queue) = (shell.clone(), queue.clone());
+        let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
-            shell.synced().await;
-            work(queue, "endpoints", |key| shell.sync(key)).await;
+            controller.synced().await;
+            run_worker(queue, "endpoints", |key| controller.sync(key)).await;
         });
     }
 }
@@ -88,14 +89,14 @@ fn service_key(metadata: &ObjectMeta) -> Option<String> {
     Some(format!("{}/{service}", metadata.namespace.as_deref().unwrap_or_default()))
 }
 
-/// What of a Pod its Services depend on.
-fn decisive(pod: &Pod) -> impl PartialEq + '_ {
+/// Returns the Pod fields that affect its Services.
+fn relevant_fields(pod: &Pod) -> impl PartialEq + '_ {
     (
         &pod.metadata.labels,
         pod.metadata.deletion_timestamp.is_some(),
         &pod.metadata.uid,
         pod.status.as_ref().and_then(|status| status.pod_ip.as_deref()),
-        pod::has_ended(pod),
+        pod::has_terminated(pod),
         pod::is_ready(pod),
         pod::node(pod),
     )
@@ -106,7 +107,7 @@ fn selects(service: &Service, pod: &Pod) -> bool {
     selector(service).is_some_and(|selector| selector.iter().all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value)))
 }
 
-struct Shell {
+struct EndpointsController {
     client: Client,
     services: Cache<Service>,
     pods: Cache<Pod>,
@@ -114,7 +115,7 @@ struct Shell {
     slices: Cache<EndpointSlice>,
 }
 
-impl Shell {
+impl EndpointsController {
     async fn synced(&self) {
         self.services.synced().await;
         self.pods.synced().await;
@@ -122,66 +123,67 @@ impl Shell {
         self.slices.synced().await;
     }
 
-    async fn sync(&self, key: String) -> Result<Again, kube::Error> {
-        let Some((namespace, name)) = key.split_once('/') else { return Ok(Again::No) };
+    async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
+        let Some((namespace, name)) = key.split_once('/') else { return Ok(Requeue::No) };
         let endpoints: Api<Endpoints> = Api::namespaced(self.client.clone(), namespace);
-        let present = self.endpoints.get(&key);
+        let current = self.endpoints.get(&key);
         let Some(service) = self.services.get(&key).filter(|service| service.metadata.deletion_timestamp.is_none()) else {
-            // Slices go with their owner. Endpoints have none.
-            delete_if_ours(&endpoints, present.as_deref()).await?;
-            return Ok(Again::No);
+            // Slices are garbage collected with their Service, but Endpoints have no owner.
+            delete_if_managed(&endpoints, current.as_deref()).await?;
+            return Ok(Requeue::No);
         };
-        let known = self.slices.by_index(BY_SERVICE, &key);
+        let current_slices = self.slices.by_index(BY_SERVICE, &key);
         let plan = if selector(&service).is_some() {
             let pods: Vec<Arc<Pod>> = self.pods.by_index(REACHABLE, namespace).into_iter().filter(|pod| selects(&service, pod)).collect();
-            endpoints::reconcile(&service, &pods, &known, present.as_deref())
-        } else if is_alias(&service) {
-            delete_if_ours(&endpoints, present.as_deref()).await?;
-            endpoints::mirror(&service, &known, None)
+            endpoints::reconcile(&service, &pods, &current_slices, current.as_deref())
+        } else if is_external_name(&service) {
+            delete_if_managed(&endpoints, current.as_deref()).await?;
+            endpoints::mirror(&service, &current_slices, None)
         } else {
-            endpoints::mirror(&service, &known, present.as_deref())
+            endpoints::mirror(&service, &current_slices, current.as_deref())
         };
         let slices: Api<EndpointSlice> = Api::namespaced(self.client.clone(), namespace);
-        let parameters = writes::parameters();
-        // New ones before old ones go, so that no endpoint is missing in between.
+        let parameters = writes::post_params();
+        // Create before deleting, so that no endpoint is temporarily missing.
         for slice in &plan.create {
-            settled(slices.create(&parameters, slice).await)?;
+            ignore_stale(slices.create(&parameters, slice).await)?;
         }
         for slice in &plan.replace {
-            settled(slices.replace(slice.metadata.name.as_deref().unwrap_or_default(), &parameters, slice).await)?;
+            ignore_stale(slices.replace(slice.metadata.name.as_deref().unwrap_or_default(), &parameters, slice).await)?;
         }
         for name in &plan.delete {
             if let Some(slice) = self.slices.get(&format!("{namespace}/{name}")) {
-                writes::delete(&slices, &ObjectRef::of(&slice.metadata), PropagationPolicy::Background).await?;
+                writes::delete(&slices, &ObjectRef::from_meta(&slice.metadata), PropagationPolicy::Background).await?;
             }
         }
         if let Some(next) = plan.endpoints {
-            let written = if present.is_some() {
+            let result = if current.is_some() {
                 endpoints.replace(name, &parameters, &next).await
             } else {
                 endpoints.create(&parameters, &next).await
             };
-            settled(written)?;
+            ignore_stale(result)?;
         }
-        Ok(Again::No)
+        Ok(Requeue::No)
     }
 }
 
-async fn delete_if_ours(api: &Api<Endpoints>, present: Option<&Endpoints>) -> Result<(), kube::Error> {
-    if let Some(present) = present.filter(|present| is_ours(&present.metadata)) {
-        writes::delete(api, &ObjectRef::of(&present.metadata), PropagationPolicy::Background).await?;
+async fn delete_if_managed(api: &Api<Endpoints>, current: Option<&Endpoints>) -> Result<(), kube::Error> {
+    if let Some(current) = current.filter(|current| is_managed(&current.metadata)) {
+        writes::delete(api, &ObjectRef::from_meta(&current.metadata), PropagationPolicy::Background).await?;
     }
     Ok(())
 }
 
-fn is_ours(metadata: &ObjectMeta) -> bool {
+fn is_managed(metadata: &ObjectMeta) -> bool {
     metadata.labels.iter().flatten().any(|(key, value)| key == ENDPOINTS_MANAGED_BY && value == ENDPOINTS_MANAGER)
 }
 
-/// A cache that was behind, or a namespace that goes: the next event brings the Service back here.
-fn settled<K>(outcome: Result<K, kube::Error>) -> Result<(), kube::Error> {
+/// Ignores errors caused by a stale cache or a terminating namespace. The next watch event triggers
+/// another sync.
+fn ignore_stale<K>(outcome: Result<K, kube::Error>) -> Result<(), kube::Error> {
     match outcome {
-        Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) || namespace_terminating(&error) => Ok(()),
+        Err(error) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) || is_namespace_terminating(&error) => Ok(()),
         outcome => outcome.map(drop),
     }
 }

@@ -1,25 +1,24 @@
-//! Which Services select a Pod, without a look at the others: each Job may have brought one.
+//! Finds the Services that select a Pod without scanning the namespace, which may have one Service
+//! per Job.
 //!
-//! In: the informer of Services; a Pod. Out: the Services of its namespace whose selector matches it. Never: one without a selector, or one
-//! that is only a name.
-//!
-//! A thousand Services of one tool select by the same labels. So the Pod's values of these labels are looked up.
+//! Services created by the same tool share their selector keys, so there are few distinct key sets.
+//! For each set, the Pod's label values are looked up in an index.
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use piecework_client::informer::{Cache, Informer};
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Index by "namespace key,key". Neither keys nor values of labels have commas or spaces.
+/// Index by `namespace key,key`. Labels cannot contain commas or spaces.
 const BY_KEYS: &str = "keys of the selector";
 /// Index by "namespace key,key value,value".
 const BY_SELECTOR: &str = "selector";
 
-/// None: it selects nothing.
+/// Returns the selector, or `None` if it is empty or the Service is an `ExternalName`.
 pub(crate) fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
-    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty() && !is_alias(service))
+    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty() && !is_external_name(service))
 }
 
-pub(crate) fn is_alias(service: &Service) -> bool {
+pub(crate) fn is_external_name(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("ExternalName"))
 }
 
@@ -30,8 +29,8 @@ pub(crate) fn add_indexes(services: &mut Informer<Service>) {
     });
 }
 
-/// `services`: with the indexes of [`add_indexes`].
-pub(crate) fn of(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
+/// Returns the Services that select `pod`. Requires the indexes from [`add_indexes`].
+pub(crate) fn services_for_pod(services: &Cache<Service>, pod: &Pod) -> Vec<Arc<Service>> {
     let all_keys = services.index_values(BY_KEYS, &format!("{} ", pod.metadata.namespace.as_deref().unwrap_or_default()));
     let selectors = all_keys.iter().filter_map(|keys| with_values(keys, pod.metadata.labels.as_ref()?));
     selectors.flat_map(|selector| services.by_index(BY_SELECTOR, &selector)).collect()
@@ -42,7 +41,7 @@ fn keys(service: &Service) -> Option<String> {
     Some(format!("{} {}", service.metadata.namespace.as_deref().unwrap_or_default(), keys.join(",")))
 }
 
-/// None: one of the labels is missing.
+/// Appends the label values for `keys`, or returns `None` if a label is missing.
 fn with_values(keys: &str, labels: &BTreeMap<String, String>) -> Option<String> {
     let values: Option<Vec<&str>> = keys.split_once(' ')?.1.split(',').map(|key| labels.get(key).map(String::as_str)).collect();
     Some(format!("{keys} {}", values?.join(",")))
@@ -57,7 +56,7 @@ mod tests {
     use serde_json::json;
 
     #[tokio::test]
-    async fn those_whose_selector_matches_are_found() {
+    async fn finds_matching_services() {
         let (router, _directory) = api_server().await;
         let client = Client::new(router, "default");
         for (namespace, name, spec) in [
@@ -69,7 +68,7 @@ mod tests {
             ("kube-public", "elsewhere", json!({"clusterIP": "None", "selector": {"app": "a"}})),
         ] {
             let service = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
-            Api::<Service>::namespaced(client.clone(), namespace).create(&writes::parameters(), &service).await.unwrap();
+            Api::<Service>::namespaced(client.clone(), namespace).create(&writes::post_params(), &service).await.unwrap();
         }
         let (mut informer, services) = Informer::new(Api::<Service>::all(client), Default::default());
         add_indexes(&mut informer);
@@ -85,7 +84,7 @@ mod tests {
             ("kube-public", json!({"app": "a"}), "elsewhere"),
         ] {
             let pod = piecework_codec::from_value(json!({"metadata": {"namespace": namespace, "labels": labels}})).unwrap();
-            let found: Vec<String> = of(&services, &pod).iter().filter_map(|service| service.metadata.name.clone()).collect();
+            let found: Vec<String> = services_for_pod(&services, &pod).iter().filter_map(|service| service.metadata.name.clone()).collect();
             assert_eq!(found.join(" "), expected, "{namespace} {labels}");
         }
     }

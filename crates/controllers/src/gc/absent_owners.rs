@@ -1,7 +1,7 @@
-//! Owners that are gone for good: a uid never comes back, so the API server is asked once for all Pods of a deleted Job.
+//! A bounded cache of owners that are confirmed to be deleted.
 //!
-//! In: owners that the API server did not know, by place and uid. Out: whether one is among the newest of them. Never: more than
-//! `GC_ABSENT_OWNERS`; an owner taken for another with its uid: a reference with a wrong name or kind says nothing of the right one.
+//! UIDs are never reused, so one lookup serves all Pods of a deleted Job. Entries also include the
+//! kind and name, so that a malformed reference cannot mark the real owner as absent.
 
 use super::Key;
 use crate::limits::GC_ABSENT_OWNERS;
@@ -10,28 +10,29 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+/// The most recent `GC_ABSENT_OWNERS` deleted owners.
 #[derive(Default)]
-pub struct AbsentOwners(Mutex<Known>);
+pub struct AbsentOwners(Mutex<PackedOwners>);
 
-/// The oldest first, in one piece. These outlast all else of the Jobs that were deleted, and each small string of its own would keep a page
-/// of the allocator: 7 MiB for 500 owners.
+/// Entries in insertion order, packed into one string. They outlive the deleted Jobs, so separate
+/// strings would each pin an allocator page (7 MiB for 500 owners).
 #[derive(Default)]
-struct Known {
-    /// Of each its place's name, then its uid.
+struct PackedOwners {
+    /// The concatenated key and UID of each owner.
     text: String,
-    owners: VecDeque<Shape>,
+    owners: VecDeque<EntryLayout>,
 }
 
 #[derive(PartialEq)]
-struct Shape {
+struct EntryLayout {
     kind: usize,
     name_bytes: usize,
     uid_bytes: usize,
 }
 
-impl Shape {
-    fn of((kind, name): &Key, uid: &str) -> Self {
-        Shape { kind: *kind, name_bytes: name.len(), uid_bytes: uid.len() }
+impl EntryLayout {
+    fn new((kind, name): &Key, uid: &str) -> Self {
+        EntryLayout { kind: *kind, name_bytes: name.len(), uid_bytes: uid.len() }
     }
 
     fn bytes(&self) -> usize {
@@ -39,35 +40,37 @@ impl Shape {
     }
 }
 
-impl Known {
-    fn contains(&self, place: &Key, uid: &str) -> bool {
-        let (wanted, mut before) = (Shape::of(place, uid), self.text.as_str());
-        // Mostly it is the last one that was asked for.
-        self.owners.iter().rev().any(|shape| {
+impl PackedOwners {
+    fn contains(&self, key: &Key, uid: &str) -> bool {
+        let (target, mut rest) = (EntryLayout::new(key, uid), self.text.as_str());
+        // Lookups usually hit the newest entry.
+        self.owners.iter().rev().any(|layout| {
             let text;
-            (before, text) = before.split_at(before.len() - shape.bytes());
-            *shape == wanted && text.strip_suffix(uid) == Some(&place.1)
+            (rest, text) = rest.split_at(rest.len() - layout.bytes());
+            *layout == target && text.strip_suffix(uid) == Some(&key.1)
         })
     }
 }
 
 impl AbsentOwners {
-    pub fn contains(&self, place: &Key, uid: &str) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(place, uid)
+    /// Returns `true` if this owner is known to be deleted.
+    pub fn contains(&self, key: &Key, uid: &str) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).contains(key, uid)
     }
 
-    pub fn add(&self, place: &Key, uid: &str) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.contains(place, uid) {
+    /// Records a deleted owner, evicting the oldest entry if the cache is full.
+    pub fn add(&self, key: &Key, uid: &str) {
+        let mut packed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if packed.contains(key, uid) {
             return;
         }
-        if known.owners.len() >= GC_ABSENT_OWNERS
-            && let Some(oldest) = known.owners.pop_front()
+        if packed.owners.len() >= GC_ABSENT_OWNERS
+            && let Some(oldest) = packed.owners.pop_front()
         {
-            known.text.drain(..oldest.bytes());
+            packed.text.drain(..oldest.bytes());
         }
-        known.text.extend([&place.1, uid]);
-        known.owners.push_back(Shape::of(place, uid));
+        packed.text.extend([&key.1, uid]);
+        packed.owners.push_back(EntryLayout::new(key, uid));
     }
 }
 
@@ -76,17 +79,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_are_known_by_place_and_uid() {
+    fn keeps_newest_owners_by_key_and_uid() {
         let absent = AbsentOwners::default();
-        let place = |name: &str| (1, format!("default/{name}"));
+        let key = |name: &str| (1, format!("default/{name}"));
         for number in 0..=GC_ABSENT_OWNERS {
-            absent.add(&place("a"), &number.to_string());
-            absent.add(&place("a"), &number.to_string());
+            absent.add(&key("a"), &number.to_string());
+            absent.add(&key("a"), &number.to_string());
         }
-        assert!(!absent.contains(&place("a"), "0") && absent.contains(&place("a"), "1"));
-        assert!(!absent.contains(&place("b"), "1") && !absent.contains(&(2, place("a").1), "1"));
-        absent.add(&place("é"), "12");
-        assert!(absent.contains(&place("é"), "12") && !absent.contains(&place("é1"), "2"));
-        assert!(!absent.contains(&place("a"), "1") && absent.contains(&place("a"), "2"));
+        assert!(!absent.contains(&key("a"), "0") && absent.contains(&key("a"), "1"));
+        assert!(!absent.contains(&key("b"), "1") && !absent.contains(&(2, key("a").1), "1"));
+        absent.add(&key("é"), "12");
+        assert!(absent.contains(&key("é"), "12") && !absent.contains(&key("é1"), "2"));
+        assert!(!absent.contains(&key("a"), "1") && absent.contains(&key("a"), "2"));
     }
 }

@@ -1,10 +1,8 @@
-//! The kinds whose owners and dependents the garbage collector follows, behind one face.
-//!
-//! In: the shared caches. Out: metadata by key or by owner. Never: a request.
+//! A type-erased view of the informer caches for the garbage collector.
 
 use super::Key;
 use crate::{
-    informers::{BY_OWNER, Followed, Informers, Visitor, Watched},
+    informers::{BY_OWNER, Watchable, Informers, Visitor, Watched},
     registry,
 };
 use futures::future::{BoxFuture, FutureExt};
@@ -13,17 +11,17 @@ use kube::core::ApiResource;
 use piecework_client::informer::{Cache, object_key};
 use piecework_reconcile::{gc, ownership};
 
-trait Objects: Send + Sync {
+trait MetadataCache: Send + Sync {
     fn get(&self, key: &str) -> Option<ObjectMeta>;
     fn is_deleting(&self, key: &str) -> bool;
-    /// Whether this very object is there, and is to stay.
-    fn stays(&self, key: &str, uid: &str) -> bool;
+    /// Returns `true` if the object with this UID exists and is not being deleted.
+    fn is_live(&self, key: &str, uid: &str) -> bool;
     fn owned_by(&self, uid: &str) -> Vec<ObjectMeta>;
-    fn find_owned(&self, uid: &str, wanted: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta>;
+    fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta>;
     fn synced(&self) -> BoxFuture<'_, ()>;
 }
 
-impl<K: Followed> Objects for Cache<K> {
+impl<K: Watchable> MetadataCache for Cache<K> {
     fn get(&self, key: &str) -> Option<ObjectMeta> {
         Cache::get(self, key).map(|object| object.meta().clone())
     }
@@ -32,17 +30,17 @@ impl<K: Followed> Objects for Cache<K> {
         Cache::get(self, key).is_some_and(|object| object.meta().deletion_timestamp.is_some())
     }
 
-    fn stays(&self, key: &str, uid: &str) -> bool {
-        let stays = |meta: &ObjectMeta| meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none();
-        Cache::get(self, key).is_some_and(|object| stays(object.meta()))
+    fn is_live(&self, key: &str, uid: &str) -> bool {
+        let is_live = |meta: &ObjectMeta| meta.uid.as_deref() == Some(uid) && meta.deletion_timestamp.is_none();
+        Cache::get(self, key).is_some_and(|object| is_live(object.meta()))
     }
 
     fn owned_by(&self, uid: &str) -> Vec<ObjectMeta> {
         self.by_index(BY_OWNER, uid).iter().map(|object| object.meta().clone()).collect()
     }
 
-    fn find_owned(&self, uid: &str, wanted: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta> {
-        self.find_by_index(BY_OWNER, uid, |object| wanted(object.meta())).map(|object| object.meta().clone())
+    fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta> {
+        self.find_by_index(BY_OWNER, uid, |object| predicate(object.meta())).map(|object| object.meta().clone())
     }
 
     fn synced(&self) -> BoxFuture<'_, ()> {
@@ -50,7 +48,7 @@ impl<K: Followed> Objects for Cache<K> {
     }
 }
 
-/// In the owner's namespace, or anywhere if it has none.
+/// Returns `true` if `owner` is cluster-scoped or in the object's namespace.
 fn may_depend(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
     owner.namespace.is_none() || object.namespace == owner.namespace
 }
@@ -58,15 +56,16 @@ fn may_depend(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
 struct Kind {
     resource: ApiResource,
     namespaced: bool,
-    objects: Box<dyn Objects>,
+    objects: Box<dyn MetadataCache>,
 }
 
+/// The caches of all watched kinds, addressed by index.
 pub struct Kinds {
     kinds: Vec<Kind>,
 }
 
 impl Visitor for Kinds {
-    fn visit<K: Followed>(&mut self, watched: &mut Watched<K>) {
+    fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
         self.kinds.push(Kind {
             resource: registry::resource(watched.kind),
             namespaced: watched.kind.namespaced(),
@@ -76,58 +75,63 @@ impl Visitor for Kinds {
 }
 
 impl Kinds {
+    /// Collects the caches of all informers.
     pub fn new(informers: &mut Informers) -> Self {
         let mut kinds = Kinds { kinds: Vec::new() };
         informers.each(&mut kinds);
         kinds
     }
 
+    /// Waits until all caches are synced.
     pub async fn synced(&self) {
         for kind in &self.kinds {
             kind.objects.synced().await;
         }
     }
 
-    /// The version may differ: an owner is the same in any of them.
+    /// Returns the index of a kind. Only the group of `api_version` matters.
     pub fn index(&self, api_version: &str, name: &str) -> Option<usize> {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         self.kinds.iter().position(|kind| kind.resource.group == group && kind.resource.kind == name)
     }
 
+    /// Returns the API resource of a kind.
     pub fn resource(&self, kind: usize) -> &ApiResource {
         &self.kinds[kind].resource
     }
 
+    /// Returns `true` if the kind is namespaced.
     pub fn namespaced(&self, kind: usize) -> bool {
         self.kinds[kind].namespaced
     }
 
-    /// Kinds that can depend on this one.
+    /// Returns the kinds that can be dependents of `owner`.
     pub fn dependent_kinds(&self, owner: &ObjectMeta) -> Vec<usize> {
         (0..self.kinds.len()).filter(|kind| owner.namespace.is_none() || self.namespaced(*kind)).collect()
     }
 
+    /// Returns the metadata of a cached object.
     pub fn get(&self, kind: usize, key: &str) -> Option<ObjectMeta> {
         self.kinds.get(kind)?.objects.get(key)
     }
 
-    /// Whether the cache shows the object as it is here, or what became of it.
-    pub fn knows(&self, kind: usize, object: &ObjectMeta) -> bool {
-        self.get(kind, &object_key(object)).is_some_and(|shown| ownership::revision(&shown) >= ownership::revision(object))
+    /// Returns `true` if the cache has this or a newer version of `object`.
+    pub fn is_up_to_date(&self, kind: usize, object: &ObjectMeta) -> bool {
+        self.get(kind, &object_key(object)).is_some_and(|cached| ownership::revision(&cached) >= ownership::revision(object))
     }
 
-    /// Whether the cache shows the object as one that is being deleted.
+    /// Returns `true` if the cached object has a deletion timestamp.
     pub fn is_deleting(&self, (kind, key): &Key) -> bool {
         self.kinds.get(*kind).is_some_and(|kind| kind.objects.is_deleting(key))
     }
 
-    /// Whether the cache shows the owner, and nobody is deleting it.
-    pub fn stays(&self, owner: &OwnerReference, namespace: &str) -> bool {
+    /// Returns `true` if the owner is cached and not being deleted.
+    pub fn is_live(&self, owner: &OwnerReference, namespace: &str) -> bool {
         let Some((kind, key)) = self.owner_key(owner, Some(namespace)) else { return false };
-        self.kinds.get(kind).is_some_and(|kind| kind.objects.stays(&key, &owner.uid))
+        self.kinds.get(kind).is_some_and(|kind| kind.objects.is_live(&key, &owner.uid))
     }
 
-    /// Objects that refer to `owner`, and may.
+    /// Returns the cached objects that have a valid reference to `owner`.
     pub fn dependents(&self, owner: &ObjectMeta) -> Vec<(usize, ObjectMeta)> {
         let uid = owner.uid.as_deref().unwrap_or_default();
         self.kinds
@@ -138,24 +142,25 @@ impl Kinds {
             .collect()
     }
 
-    /// One of the dependents for which a deletion in the foreground waits.
-    pub fn blocker(&self, key: &Key, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
-        let waiting = gc::waiting_for(owner, |reference, namespace| {
+    /// Returns any dependent that blocks the foreground deletion of `owner`.
+    pub fn find_blocker(&self, key: &Key, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
+        let waiting = gc::waiting_owners(owner, |reference, namespace| {
             let (kind, key) = self.owner_key(reference, namespace)?;
             self.get(kind, &key)
         });
-        // Whoever names the owner by its UID alone is never told of its deletion, nor is the owner told of its.
-        let names = |object: &ObjectMeta| {
+        // Ignore references that match only by UID, because neither side is woken when the other is
+        // deleted.
+        let names_owner = |object: &ObjectMeta| {
             let mut references = object.owner_references.iter().flatten();
             references.any(|reference| self.owner_key(reference, object.namespace.as_deref()).as_ref() == Some(key))
         };
         let blocks = |object: &ObjectMeta| {
-            may_depend(object, owner) && gc::blocks(object, owner) && !waiting.contains(ownership::uid(object)) && names(object)
+            may_depend(object, owner) && gc::blocks(object, owner) && !waiting.contains(ownership::uid(object)) && names_owner(object)
         };
         self.kinds.iter().enumerate().find_map(|(index, kind)| Some((index, kind.objects.find_owned(ownership::uid(owner), &blocks)?)))
     }
 
-    /// Where the owner would be; None for a kind that is not followed.
+    /// Returns the owner's cache key, or `None` if its kind is not watched.
     pub fn owner_key(&self, owner: &OwnerReference, namespace: Option<&str>) -> Option<Key> {
         let index = self.index(&owner.api_version, &owner.kind)?;
         let key = match namespace.filter(|_| self.namespaced(index)) {

@@ -1,24 +1,26 @@
-//! What lived in a namespace at one moment: one look at everything serves all owners that are let go at about the same time.
+//! A snapshot of owner references, shared by owners that orphan their dependents at about the same
+//! time.
 //!
-//! In: lists of metadata, one after the other for each kind. Out: the dependents of an owner. Never: of an owner that was deleted after the
-//! first list: its newest dependents might be missing.
+//! It is valid only for owners that were deleted before its first list. Otherwise their newest
+//! dependents could be missing.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use piecework_reconcile::ownership;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The combined metadata lists of all kinds in a namespace.
 #[derive(Default)]
 pub struct Listing {
-    /// Of the first list: the others are not older.
+    /// The revision of the first, and therefore oldest, list.
     revision: Option<u64>,
-    /// UIDs of objects that were being deleted by then.
+    /// UIDs of objects that were being deleted at that revision.
     deleting: BTreeSet<String>,
-    /// By the UID of an owner, with their kinds.
+    /// Dependents and their kinds, by owner UID.
     dependents: BTreeMap<String, Vec<(usize, ObjectMeta)>>,
 }
 
 impl Listing {
-    /// `revision`: that of the list.
+    /// Adds the objects of one kind, listed at `revision`.
     pub fn add(&mut self, kind: usize, revision: Option<u64>, objects: impl IntoIterator<Item = ObjectMeta>) {
         let first = *self.revision.get_or_insert(revision.unwrap_or(0));
         for object in objects {
@@ -32,11 +34,12 @@ impl Listing {
         }
     }
 
-    /// Whether everything that depended on the owner when it was deleted is here.
-    pub fn serves(&self, owner: &ObjectMeta) -> bool {
+    /// Returns `true` if the listing has every dependent that existed when `owner` was deleted.
+    pub fn covers(&self, owner: &ObjectMeta) -> bool {
         self.deleting.contains(ownership::uid(owner))
     }
 
+    /// Returns the listed dependents of `owner`.
     pub fn dependents(&self, owner: &ObjectMeta) -> &[(usize, ObjectMeta)] {
         self.dependents.get(ownership::uid(owner)).map_or(&[], Vec::as_slice)
     }
@@ -49,7 +52,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn an_owner_deleted_during_the_lists_is_not_served() {
+    fn does_not_cover_owner_deleted_while_listing() {
         let object = |uid: &str, version: u32, deleted: bool, owner: &str| -> ObjectMeta {
             let deleted = deleted.then_some("2026-01-01T00:00:00Z");
             let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "o", "uid": owner});
@@ -61,14 +64,14 @@ mod tests {
         let mut listing = Listing::default();
         listing.add(0, Some(10), [object("before", 10, true, "x"), object("stays", 3, false, "x")]);
         listing.add(1, Some(12), [object("during", 11, true, "y")]);
-        for (uid, served) in [("before", true), ("stays", false), ("during", false), ("after", false)] {
-            assert_eq!(listing.serves(&object(uid, 20, true, "")), served, "{uid}");
+        for (uid, is_covered) in [("before", true), ("stays", false), ("during", false), ("after", false)] {
+            assert_eq!(listing.covers(&object(uid, 20, true, "")), is_covered, "{uid}");
         }
-        let of = |uid: &str| -> Vec<(usize, String)> {
+        let dependents_of = |uid: &str| -> Vec<(usize, String)> {
             let found = listing.dependents(&object(uid, 20, true, "")).iter();
             found.map(|(kind, meta)| (*kind, meta.uid.clone().unwrap())).collect()
         };
-        assert_eq!(of("x"), [(0, "before".to_owned()), (0, "stays".to_owned())]);
-        assert_eq!((of("y"), of("z")), (vec![(1, "during".to_owned())], Vec::new()));
+        assert_eq!(dependents_of("x"), [(0, "before".to_owned()), (0, "stays".to_owned())]);
+        assert_eq!((dependents_of("y"), dependents_of("z")), (vec![(1, "during".to_owned())], Vec::new()));
     }
 }

@@ -1,7 +1,7 @@
-//! The garbage collector's shell: follows owners and dependents of every kind it knows (spec/jobs.md 8, spec/api.md 6.6).
+//! The garbage collector (spec/jobs.md 8, spec/api.md 6.6).
 //!
-//! In: metadata changes. Out: deletions, dropped references, removed finalizers. Never: takes an owner for absent without asking the API
-//! server, or an owner of a kind it does not know for absent at all.
+//! Deletes or orphans the dependents of deleted owners. An owner counts as absent only after the
+//! API server confirms it, and owners of unknown kinds always count as present.
 
 mod absent_owners;
 mod kinds;
@@ -11,9 +11,9 @@ mod tests;
 
 use crate::{
     Tasks,
-    informers::{Followed, Informers, Visitor, Watched},
+    informers::{Watchable, Informers, Visitor, Watched},
     limits,
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes,
 };
 use absent_owners::AbsentOwners;
@@ -36,7 +36,7 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
     workqueue::Workqueue,
 };
-use piecework_fairness::name;
+use piecework_fairness::flow_id;
 use piecework_reconcile::{
     gc::{Action, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, OwnerState, Propagation, Step, collect},
     ownership::{self, has_finalizer},
@@ -47,20 +47,20 @@ use std::{
 };
 use tokio::sync::Mutex;
 
-/// Source component of the Events, as upstream's.
+/// The Event source, as upstream.
 const COMPONENT: &str = "garbage-collector-controller";
 
-/// An object: index into the table of kinds, and "namespace/name" or "name".
+/// A kind index and an object key.
 type Key = (usize, String);
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    // Namespaces take turns: one of them may have lost a hundred thousand Jobs.
-    let queue = Workqueue::fair(CATCH_UP, |(_, key): &Key| [name(key.split_once('/').map(|(namespace, _)| namespace)), 0]);
+    // Queue fairly by namespace, so that a mass deletion in one does not starve the others.
+    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &Key| [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]);
     let kinds = Arc::new(Kinds::new(informers));
-    informers.each(&mut Follow { kinds: &kinds, queue: &queue });
+    informers.each(&mut HandlerInstaller { kinds: &kinds, queue: &queue });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
     let namespaces = informers.namespaces.cache.clone();
-    let collector = Arc::new(Collector {
+    let collector = Arc::new(GarbageCollector {
         client: client.clone(),
         kinds,
         absent: AbsentOwners::default(),
@@ -72,114 +72,115 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn 
         let (collector, queue) = (collector.clone(), queue.clone());
         tasks.spawn(async move {
             collector.kinds.synced().await;
-            work(queue, "garbage", |key| collector.sync(key)).await;
+            run_worker(queue, "garbage", |key| collector.sync(key)).await;
         });
     }
 }
 
-struct Follow<'a> {
+struct HandlerInstaller<'a> {
     kinds: &'a Arc<Kinds>,
     queue: &'a Workqueue<Key>,
 }
 
-impl Visitor for Follow<'_> {
-    fn visit<K: Followed>(&mut self, watched: &mut Watched<K>) {
+impl Visitor for HandlerInstaller<'_> {
+    fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
         let (kinds, queue) = (self.kinds.clone(), self.queue.clone());
-        let kind = kinds.index(&watched.kind.api_version(), watched.kind.kind).expect("Kinds was shown the same ones");
-        watched.informer.add_handler(move |delta: &Delta<K>| wake(delta, kind, &kinds, &queue));
+        let kind = kinds.index(&watched.kind.api_version(), watched.kind.kind).expect("`Kinds` is built from the same informers");
+        watched.informer.add_handler(move |delta: &Delta<K>| enqueue_affected(delta, kind, &kinds, &queue));
     }
 }
 
-/// Whoever may have something to do after the change.
-fn wake<K: Followed>(delta: &Delta<K>, kind: usize, kinds: &Kinds, queue: &Workqueue<Key>) {
+/// Enqueues the objects that may need work after `delta`.
+fn enqueue_affected<K: Watchable>(delta: &Delta<K>, kind: usize, kinds: &Kinds, queue: &Workqueue<Key>) {
     let meta = delta.object().meta();
-    let (changed, gone) = match delta {
+    let (changed, is_deleted) = match delta {
         Delta::Added(_) => (true, false),
-        Delta::Updated { old, .. } => (decisive(old.meta()) != decisive(meta), false),
+        Delta::Updated { old, .. } => (relevant_fields(old.meta()) != relevant_fields(meta), false),
         Delta::Deleted(_) => (true, true),
     };
     if !changed {
         return;
     }
-    if !gone && (meta.deletion_timestamp.is_some() || may_lack_an_owner(meta, kinds)) {
+    if !is_deleted && (meta.deletion_timestamp.is_some() || may_have_deleted_owner(meta, kinds)) {
         queue.add((kind, object_key(meta)));
     }
-    // An owner that is being deleted may have waited for this one, also one that this one no longer names. Other owners have nothing to do,
-    // and looking at their dependents for every Pod of a large Job would cost the square of its size; an owner whose deletion is not shown
-    // yet will be looked at when it is.
-    let (before, after) = delta.sides();
+    // Enqueue current and former owners that are being deleted, as they may be waiting for this
+    // object. Enqueueing live owners too would be quadratic in the size of a Job, and they are
+    // synced when their deletion is observed.
+    let (before, after) = delta.old_and_new();
     let owners = [before, after].into_iter().flatten().flat_map(|object| object.meta().owner_references.iter().flatten());
     for owner in owners {
         if let Some(owner_key) = kinds.owner_key(owner, meta.namespace.as_deref()).filter(|owner| kinds.is_deleting(owner)) {
             queue.add(owner_key);
         }
     }
-    // Dependents of one that goes are next.
-    if gone || meta.deletion_timestamp.is_some() {
+    // Cascade to the dependents of a deleted object.
+    if is_deleted || meta.deletion_timestamp.is_some() {
         for (kind, dependent) in kinds.dependents(meta) {
             queue.add((kind, object_key(&dependent)));
         }
     }
 }
 
-/// False if all owners are there and stay, as for nearly every new Pod of a Job. An owner that goes later finds this object: caches change
-/// before anybody is told.
-fn may_lack_an_owner(meta: &ObjectMeta, kinds: &Kinds) -> bool {
+/// Returns `false` if all owners are live, as for nearly every new Pod. A later deletion of an
+/// owner finds this object, because caches are updated before handlers run.
+fn may_have_deleted_owner(meta: &ObjectMeta, kinds: &Kinds) -> bool {
     let mut owners = meta.owner_references.iter().flatten();
-    // References of objects without a namespace are looked at, and told about, in any case.
+    // Always check cluster-scoped objects, so that invalid references are reported.
     match meta.namespace.as_deref() {
-        Some(namespace) => owners.any(|owner| !kinds.stays(owner, namespace)),
+        Some(namespace) => owners.any(|owner| !kinds.is_live(owner, namespace)),
         None => owners.next().is_some(),
     }
 }
 
 /// The part of the metadata that garbage collection depends on.
-fn decisive(meta: &ObjectMeta) -> (&Option<Vec<OwnerReference>>, &Option<Vec<String>>, bool) {
+fn relevant_fields(meta: &ObjectMeta) -> (&Option<Vec<OwnerReference>>, &Option<Vec<String>>, bool) {
     (&meta.owner_references, &meta.finalizers, meta.deletion_timestamp.is_some())
 }
 
-struct Collector {
+struct GarbageCollector {
     client: Client,
     kinds: Arc<Kinds>,
     absent: AbsentOwners,
     recorder: Recorder,
     namespaces: Cache<Namespace>,
-    /// The last one, while anybody works with it.
+    /// The latest listing, for as long as a worker uses it.
     listing: Mutex<Weak<Listing>>,
 }
 
-impl Collector {
-    async fn sync(&self, (kind, key): Key) -> Result<Again, kube::Error> {
-        let Some(object) = self.kinds.get(kind, &key) else { return Ok(Again::No) };
+impl GarbageCollector {
+    async fn sync(&self, (kind, key): Key) -> Result<Requeue, kube::Error> {
+        let Some(object) = self.kinds.get(kind, &key) else { return Ok(Requeue::No) };
         let orphaning = object.deletion_timestamp.is_some() && has_finalizer(&object, ORPHAN_FINALIZER);
-        // Kept to the end, for the owners that come meanwhile.
+        // Held until the sync ends, so that other owners can reuse it.
         let listing = if orphaning { Some(self.listing_for(&object).await?) } else { None };
         let dependents = match &listing {
             Some(listing) => self.live_dependents(&object, listing),
-            // One is enough to go on waiting, and each of a large Job's Pods that goes brings the Job here.
-            None if object.deletion_timestamp.is_some() => self.kinds.blocker(&(kind, key), &object).into_iter().collect(),
+            // One blocker is enough, and this runs once per deleted Pod of a large Job.
+            None if object.deletion_timestamp.is_some() => self.kinds.find_blocker(&(kind, key), &object).into_iter().collect(),
             None => self.kinds.dependents(&object),
         };
-        let (mut owners, mut again) = (Vec::new(), Again::No);
+        let (mut owners, mut requeue) = (Vec::new(), Requeue::No);
         if object.deletion_timestamp.is_none() {
             for owner in object.owner_references.iter().flatten() {
-                let state = self.state(owner, object.namespace.as_deref(), &mut again).await?;
+                let state = self.owner_state(owner, object.namespace.as_deref(), &mut requeue).await?;
                 if state == OwnerState::Absent || object.namespace.is_none() {
-                    self.tell_elsewhere(kind, &object, owner);
+                    self.warn_if_cross_namespace(kind, &object, owner);
                 }
                 owners.push(state);
             }
         }
         let metas: Vec<&ObjectMeta> = dependents.iter().map(|(_, meta)| meta).collect();
         let steps = collect(&object, &owners, &metas);
-        // Those about dependents together: a large Job has thousands, and each write waits for a sync.
-        for together in steps.chunk_by(|one, next| one.dependent.is_some() && next.dependent.is_some()) {
-            let act = |Step { dependent, action }: &Step| {
-                self.act(dependent.and_then(|index| dependents.get(index)).map_or(kind, |(kind, _)| *kind), action.clone())
+        // Update dependents concurrently: there can be thousands, and each write waits for an
+        // fsync.
+        for batch in steps.chunk_by(|step, next| step.dependent.is_some() && next.dependent.is_some()) {
+            let apply = |Step { dependent, action }: &Step| {
+                self.apply(dependent.and_then(|index| dependents.get(index)).map_or(kind, |(kind, _)| *kind), action.clone())
             };
-            writes::each(together.iter().map(act).collect()).await?;
+            writes::run_all(batch.iter().map(apply).collect()).await?;
         }
-        Ok(again)
+        Ok(requeue)
     }
 
     fn api(&self, kind: usize, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -190,11 +191,13 @@ impl Collector {
         }
     }
 
-    /// Orphaning must not miss a dependent that the caches do not show yet: it would be deleted later, as one whose owner is gone. Whoever
-    /// waits here for the listing of another owner mostly finds that it does for both.
+    /// Lists possible dependents from the API server, reusing a concurrent listing if it covers
+    /// `owner`.
+    ///
+    /// Orphaning cannot rely on the caches, because a missed dependent would later be deleted.
     async fn listing_for(&self, owner: &ObjectMeta) -> Result<Arc<Listing>, kube::Error> {
         let mut last = self.listing.lock().await;
-        if let Some(listing) = last.upgrade().filter(|listing| listing.serves(owner)) {
+        if let Some(listing) = last.upgrade().filter(|listing| listing.covers(owner)) {
             return Ok(listing);
         }
         let mut listing = Listing::default();
@@ -208,23 +211,25 @@ impl Collector {
         Ok(listing)
     }
 
-    /// What the caches show, and what they do not show yet.
+    /// Merges the cached dependents with newer ones from `listing`.
     fn live_dependents(&self, owner: &ObjectMeta, listing: &Listing) -> Vec<(usize, ObjectMeta)> {
-        let unseen: Vec<&(usize, ObjectMeta)> =
-            listing.dependents(owner).iter().filter(|(kind, object)| !self.kinds.knows(*kind, object)).collect();
-        let newer: BTreeSet<&str> = unseen.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
+        let uncached: Vec<&(usize, ObjectMeta)> =
+            listing.dependents(owner).iter().filter(|(kind, object)| !self.kinds.is_up_to_date(*kind, object)).collect();
+        let newer: BTreeSet<&str> = uncached.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
         let mut found = self.kinds.dependents(owner);
         found.retain(|(_, object)| !newer.contains(ownership::uid(object)));
-        found.extend(unseen.into_iter().cloned());
+        found.extend(uncached.into_iter().cloned());
         found
     }
 
-    /// `again` is set if nothing would tell when that changes.
-    async fn state(&self, owner: &OwnerReference, namespace: Option<&str>, again: &mut Again) -> Result<OwnerState, kube::Error> {
-        let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else { return Ok(OwnerState::Solid) };
-        // No such owner is possible, and nobody can say that it is gone.
+    /// Resolves an owner reference. Sets `requeue` if the owner exists but is not cached, because
+    /// its deletion might produce no event.
+    async fn owner_state(&self, owner: &OwnerReference, namespace: Option<&str>, requeue: &mut Requeue) -> Result<OwnerState, kube::Error> {
+        let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else { return Ok(OwnerState::Present) };
+        // A cluster-scoped object cannot have a namespaced owner, so its absence cannot be
+        // verified.
         if self.kinds.namespaced(kind) && namespace.is_none() {
-            return Ok(OwnerState::Solid);
+            return Ok(OwnerState::Present);
         }
         let found = match self.kinds.get(kind, &key).filter(|found| ownership::uid(found) == owner.uid) {
             Some(found) => Some(found),
@@ -233,7 +238,7 @@ impl Collector {
                 let namespace = namespace.filter(|_| self.kinds.namespaced(kind));
                 let found = find(&self.api(kind, namespace), &owner.name).await?.map(|object| object.metadata);
                 if found.as_ref().is_some_and(|found| ownership::uid(found) == owner.uid) {
-                    *again = Again::After(limits::GC_UNSEEN_OWNER_PERIOD);
+                    *requeue = Requeue::After(limits::GC_UNCACHED_OWNER_PERIOD);
                 }
                 found
             }
@@ -241,7 +246,7 @@ impl Collector {
         Ok(match found {
             Some(found) if ownership::uid(&found) == owner.uid => {
                 let waiting = found.deletion_timestamp.is_some() && has_finalizer(&found, FOREGROUND_FINALIZER);
-                if waiting { OwnerState::Waiting } else { OwnerState::Solid }
+                if waiting { OwnerState::Waiting } else { OwnerState::Present }
             }
             _ => {
                 self.absent.add(&(kind, key), &owner.uid);
@@ -250,23 +255,23 @@ impl Collector {
         })
     }
 
-    /// An owner in another namespace is none, and whoever wrote the reference has likely not known that (spec/api.md 6.6). An object
-    /// without a namespace cannot have one in any.
-    fn tell_elsewhere(&self, kind: usize, object: &ObjectMeta, owner: &OwnerReference) {
-        let own = object.namespace.as_deref().unwrap_or_default();
-        let lives_in = |namespace: &Arc<Namespace>| {
+    /// Publishes a warning if the owner exists in a different namespace, which makes the reference
+    /// invalid (spec/api.md 6.6).
+    fn warn_if_cross_namespace(&self, kind: usize, object: &ObjectMeta, owner: &OwnerReference) {
+        let object_namespace = object.namespace.as_deref().unwrap_or_default();
+        let contains_owner = |namespace: &Arc<Namespace>| {
             let found = self.kinds.owner_key(owner, namespace.metadata.name.as_deref()).and_then(|(kind, key)| self.kinds.get(kind, &key));
-            found.is_some_and(|found| ownership::uid(&found) == owner.uid && found.namespace.as_deref().unwrap_or_default() != own)
+            found.is_some_and(|found| ownership::uid(&found) == owner.uid && found.namespace.as_deref().unwrap_or_default() != object_namespace)
         };
-        if !self.namespaces.list().iter().any(lives_in) {
+        if !self.namespaces.list().iter().any(contains_owner) {
             return;
         }
         let OwnerReference { api_version, kind: owner_kind, name, uid, .. } = owner;
         let message = format!(
-            "ownerRef [{api_version}/{owner_kind}, namespace: {own}, name: {name}, uid: {uid}] does not exist in namespace {own:?}"
+            "ownerRef [{api_version}/{owner_kind}, namespace: {object_namespace}, name: {name}, uid: {uid}] does not exist in namespace {object_namespace:?}"
         );
         let resource = self.kinds.resource(kind);
-        let about = ObjectReference {
+        let reference = ObjectReference {
             api_version: Some(resource.api_version.clone()),
             kind: Some(resource.kind.clone()),
             namespace: object.namespace.clone(),
@@ -275,14 +280,14 @@ impl Collector {
             ..ObjectReference::default()
         };
         self.recorder.publish(EventNote {
-            object: about,
+            object: reference,
             event_type: EventType::Warning,
             reason: "OwnerRefInvalidNamespace".into(),
             message,
         });
     }
 
-    async fn act(&self, kind: usize, action: Action) -> Result<(), kube::Error> {
+    async fn apply(&self, kind: usize, action: Action) -> Result<(), kube::Error> {
         match action {
             Action::DropOwners { object, owner_uids } => {
                 writes::drop_owners(&self.api(kind, Some(&object.namespace)), &object, &owner_uids, &[]).await.map(drop)
@@ -293,7 +298,7 @@ impl Collector {
                     Propagation::Foreground => PropagationPolicy::Foreground,
                     Propagation::Orphan => PropagationPolicy::Orphan,
                 };
-                writes::delete_as_seen(&self.api(kind, Some(&object.namespace)), &object, policy).await.map(drop)
+                writes::delete_if_unchanged(&self.api(kind, Some(&object.namespace)), &object, policy).await.map(drop)
             }
             Action::RemoveFinalizer { object, finalizer } => {
                 writes::remove_finalizer(&self.api(kind, Some(&object.namespace)), &object, finalizer, true).await.map(drop)

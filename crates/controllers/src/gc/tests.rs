@@ -1,14 +1,14 @@
-//! Which kinds are followed, a decision about owners that came too late, and what orphaning costs, against an API server in this process.
+//! Garbage collector tests against an in-process API server.
 #![allow(clippy::unwrap_used)]
 
-use super::{AbsentOwners, COMPONENT, Collector, kinds::Kinds};
+use super::{AbsentOwners, COMPONENT, GarbageCollector, kinds::Kinds};
 use crate::{
     Tasks,
     informers::Informers,
     job::applier_tests::api_server,
     registry,
-    worker::Again,
-    writes::{self, Done},
+    worker::Requeue,
+    writes::{self, WriteOutcome},
 };
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::future::try_join_all;
@@ -31,33 +31,33 @@ use std::{
 use tokio::sync::Mutex;
 use tower::ServiceExt;
 
-/// One that is left out would never be collected, without a word.
+/// A missing kind would silently never be collected.
 #[tokio::test]
-async fn every_kind_of_the_registry_is_followed() {
+async fn watches_every_registered_kind() {
     let kinds = Kinds::new(&mut Informers::new(&Client::new(Router::new(), "default")));
-    for kind in registry::followed() {
+    for kind in registry::watched_kinds() {
         assert!(kinds.index(&kind.api_version(), kind.kind).is_some(), "{}", kind.kind);
     }
 }
 
-/// The cache still shows the owner's reference, the owner is gone, and in between the object was orphaned: it must live.
+/// An object that was orphaned after it was cached must not be deleted.
 #[tokio::test]
-async fn an_object_orphaned_in_the_meantime_lives() {
+async fn keeps_concurrently_orphaned_object() {
     let (router, _directory) = api_server().await;
     let api: Api<ConfigMap> = Api::default_namespaced(Client::new(router, "default"));
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "old", "uid": "gone"});
     let owned = json!({"metadata": {"name": "kept", "ownerReferences": [owner]}});
     let cached = api.create(&PostParams::default(), &piecework_codec::from_value(owned).unwrap()).await.unwrap();
-    let cached = ObjectRef::of(&cached.metadata);
+    let cached = ObjectRef::from_meta(&cached.metadata);
     writes::drop_owners(&api, &cached, &["gone".into()], &[]).await.unwrap();
-    let refused = writes::delete_as_seen(&api, &cached, PropagationPolicy::Background).await.unwrap_err();
-    assert!(is_conflict(&refused), "{refused}");
-    let now = ObjectRef::of(&api.get("kept").await.unwrap().metadata);
-    assert!(matches!(writes::delete_as_seen(&api, &now, PropagationPolicy::Background).await.unwrap(), Done::Now));
+    let error = writes::delete_if_unchanged(&api, &cached, PropagationPolicy::Background).await.unwrap_err();
+    assert!(is_conflict(&error), "{error}");
+    let current = ObjectRef::from_meta(&api.get("kept").await.unwrap().metadata);
+    assert!(matches!(writes::delete_if_unchanged(&api, &current, PropagationPolicy::Background).await.unwrap(), WriteOutcome::Applied));
 }
 
-/// Counts the GET requests that are no watches.
-fn counting(
+/// Counts GET requests other than watches.
+fn count_reads(
     router: Router,
     reads: Arc<AtomicUsize>,
 ) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = Infallible, Future: Send> + Clone {
@@ -70,10 +70,10 @@ fn counting(
     })
 }
 
-/// With its caches filled, and what keeps them so.
-async fn collector(client: &Client) -> (Collector, Tasks) {
+/// Returns a collector with synced caches, and its informer tasks.
+async fn collector(client: &Client) -> (GarbageCollector, Tasks) {
     let mut informers = Informers::new(client);
-    let collector = Collector {
+    let collector = GarbageCollector {
         client: client.clone(),
         kinds: Arc::new(Kinds::new(&mut informers)),
         absent: AbsentOwners::default(),
@@ -87,9 +87,10 @@ async fn collector(client: &Client) -> (Collector, Tasks) {
     (collector, tasks)
 }
 
-/// An owner that comes and goes while its watch is down is in no list, so nothing wakes its dependents.
+/// An owner that is created and deleted while the watch is down produces no event for its
+/// dependents.
 #[tokio::test]
-async fn an_owner_that_the_cache_does_not_show_is_asked_for_again() {
+async fn requeues_if_owner_is_not_cached() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let (collector, tasks) = collector(&client).await;
@@ -97,18 +98,18 @@ async fn an_owner_that_the_cache_does_not_show_is_asked_for_again() {
     let owner = piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap();
     let owner: ConfigMap = Api::default_namespaced(client).create(&PostParams::default(), &owner).await.unwrap();
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
-    let mut again = Again::No;
-    collector.state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut again).await.unwrap();
-    assert_ne!(again, Again::No);
+    let mut requeue = Requeue::No;
+    collector.owner_state(&serde_json::from_value(reference).unwrap(), Some("default"), &mut requeue).await.unwrap();
+    assert_ne!(requeue, Requeue::No);
 }
 
-/// Looking at everything in the namespace for each of them took more time than all the rest.
+/// Listing the namespace once per owner would dominate the cost of orphaning.
 #[tokio::test]
-async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
+async fn concurrent_orphaning_shares_one_listing() {
     const OWNERS: usize = 12;
     let (router, _directory) = api_server().await;
     let reads = Arc::new(AtomicUsize::new(0));
-    let client = Client::new(counting(router, reads.clone()), "default");
+    let client = Client::new(count_reads(router, reads.clone()), "default");
     let api: Api<ConfigMap> = Api::default_namespaced(client.clone());
     let create = async |name: String, owners: Value| {
         let object = piecework_codec::from_value(json!({"metadata": {"name": name, "ownerReferences": owners}})).unwrap();
@@ -125,8 +126,8 @@ async fn owners_that_are_let_go_together_share_one_look_at_the_namespace() {
     let before = reads.load(Ordering::Relaxed);
     let kind = collector.kinds.index("v1", "ConfigMap").unwrap();
     try_join_all((0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}"))))).await.unwrap();
-    let in_a_namespace = ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
-    assert_eq!(reads.load(Ordering::Relaxed) - before, collector.kinds.dependent_kinds(&in_a_namespace).len());
+    let namespaced_owner = ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
+    assert_eq!(reads.load(Ordering::Relaxed) - before, collector.kinds.dependent_kinds(&namespaced_owner).len());
     for number in 0..OWNERS {
         let owned = api.get(&format!("owned-{number}")).await.unwrap();
         assert!(owned.metadata.owner_references.unwrap_or_default().is_empty());

@@ -1,40 +1,44 @@
-//! What the caches keep of a Pod: nothing that only its node needs to run it, and little of a success that its Job has counted. A large Job
-//! has many of those, and each stays until somebody deletes it.
+//! Strips cached Pods of the fields that no controller reads.
 //!
-//! In: a Pod from the API server. Out: the same Pod without what no controller reads of it. Never: a change to a Pod that a decision still
-//! depends on.
+//! Fields that only the node needs are always dropped. Succeeded Pods that their Job has already
+//! counted are stripped further, because a large Job accumulates many of them.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
 use piecework_client::informer::decoding::{self, METADATA};
 use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 use piecework_reconcile::{
-    job::pods::settled,
+    job::pods::is_settled,
     ownership::{self, TRACKING_FINALIZER},
 };
 
 const CONTAINERS: Projection =
     AllBut(&[("args", Nothing), ("command", Nothing), ("env", Nothing), ("envFrom", Nothing), ("volumeMounts", Nothing)]);
 const VOLUMES: (&str, Projection) = ("volumes", Only(&[("name", All), ("ephemeral", All), ("persistentVolumeClaim", All)]));
-const OF_ANY: Projection = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
-const OF_SETTLED: Projection = Only(&[
+const POD_FIELDS: Projection = AllBut(&[METADATA, ("spec", AllBut(&[("containers", CONTAINERS), ("initContainers", CONTAINERS), VOLUMES]))]);
+const COUNTED_POD_FIELDS: Projection = Only(&[
     ("metadata", AllBut(&[("annotations", Nothing), ("managedFields", Nothing)])),
     ("spec", Only(&[("nodeName", All), VOLUMES])),
     ("status", Only(&[("conditions", All), ("phase", All), ("podIP", All), ("reason", All)])),
 ]);
 
-/// Passes over most of what `reduce` would drop.
+/// Decodes a Pod, skipping most fields that [`strip`] would drop.
+///
+/// # Errors
+///
+/// Fails if `text` is not a valid Pod.
 pub fn decode(text: &str) -> serde_json::Result<Pod> {
-    // A guess: a label may look the same.
+    // This is only a heuristic, because a label could match too.
     if !text.contains(r#""finalizers":"#) && text.contains(r#""phase":"Succeeded""#) {
-        let pod = decoding::decode(text, OF_SETTLED)?;
-        if settled(&pod) {
+        let pod = decoding::decode(text, COUNTED_POD_FIELDS)?;
+        if is_settled(&pod) {
             return Ok(pod);
         }
     }
-    decoding::decode(text, OF_ANY)
+    decoding::decode(text, POD_FIELDS)
 }
 
-pub fn reduce(pod: &mut Pod) {
+/// Drops the fields that no controller reads.
+pub fn strip(pod: &mut Pod) {
     if let Some(spec) = &mut pod.spec {
         spec.volumes = claims(spec.volumes.take());
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
@@ -42,7 +46,7 @@ pub fn reduce(pod: &mut Pod) {
             (container.env, container.env_from, container.volume_mounts) = (None, None, None);
         }
     }
-    if !settled(pod) {
+    if !is_settled(pod) {
         return;
     }
     pod.metadata.annotations = None;
@@ -50,10 +54,10 @@ pub fn reduce(pod: &mut Pod) {
     pod.status = pod.status.take().map(|status| PodStatus {
         phase: status.phase,
         reason: status.reason,
-        // Services and disruption budgets ask for it whenever a Pod changes.
-        conditions: status.conditions.map(|all| {
-            let mut ready: Vec<_> = all.into_iter().filter(|condition| condition.type_ == "Ready").collect();
-            // The room of the list that it was taken from.
+        // The endpoints and disruption controllers check readiness on every change.
+        conditions: status.conditions.map(|conditions| {
+            let mut ready: Vec<_> = conditions.into_iter().filter(|condition| condition.type_ == "Ready").collect();
+            // `collect` reuses the original allocation.
             ready.shrink_to_fit();
             ready
         }),
@@ -62,16 +66,17 @@ pub fn reduce(pod: &mut Pod) {
     });
 }
 
-/// Where only Jobs are seen to, in a cluster that may have a hundred thousand Pods of other controllers.
-pub fn reduce_for_jobs(pod: &mut Pod) {
-    let is_others = ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
-    if !is_others || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
-        return reduce(pod);
+/// Like [`strip`], but keeps only the identity of other controllers' Pods. Used on external
+/// clusters, which may have very many of those.
+pub fn strip_for_jobs(pod: &mut Pod) {
+    let has_other_controller = ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
+    if !has_other_controller || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
+        return strip(pod);
     }
     (pod.metadata.annotations, pod.metadata.labels, pod.spec, pod.status) = (None, None, None, None);
 }
 
-/// A claim stays while a Pod names it.
+/// Keeps only claim volumes, which protect their claims from deletion.
 fn claims(volumes: Option<Vec<Volume>>) -> Option<Vec<Volume>> {
     let mut claims: Vec<Volume> = volumes?.into_iter().filter(piecework_api::volume_binding::is_claim).collect();
     claims.shrink_to_fit();
@@ -98,29 +103,29 @@ mod tests {
     }
 
     #[test]
-    fn nothing_but_its_name_is_kept_of_another_controllers_pod() {
+    fn strips_pods_of_other_controllers() {
         for (kind, finalizers, is_kept) in
             [("Job", json!([]), true), ("ReplicaSet", json!([TRACKING_FINALIZER]), true), ("ReplicaSet", json!([]), false)]
         {
             let mut pod = pod(finalizers);
             pod.metadata.owner_references.as_mut().unwrap()[0].kind = kind.into();
-            reduce_for_jobs(&mut pod);
+            strip_for_jobs(&mut pod);
             assert_eq!((pod.metadata.name.is_some(), pod.status.is_some()), (true, is_kept), "{kind}");
         }
     }
 
     #[test]
-    fn least_is_kept_of_a_counted_success() {
+    fn strips_counted_pods_further() {
         let uncounted = pod(json!(["batch.kubernetes.io/job-tracking"]));
         let mut kept = uncounted.clone();
-        reduce(&mut kept);
+        strip(&mut kept);
         assert_eq!((kept.metadata, kept.status), (uncounted.metadata, uncounted.status));
         let claim = json!({"name": "b", "persistentVolumeClaim": {"claimName": "c"}});
         assert_eq!(json!(kept.spec), json!({"nodeName": "n", "containers": [{"name": "main", "image": "busybox"}], "volumes": [claim]}));
 
         let mut counted = pod(json!([]));
-        reduce(&mut counted);
-        assert!(settled(&counted), "it is still known for what it is");
+        strip(&mut counted);
+        assert!(is_settled(&counted), "a stripped Pod should still be recognized as counted");
         let rest = json!({"spec": counted.spec, "status": counted.status});
         let expected = json!({
             "spec": {"nodeName": "n", "containers": [], "volumes": [claim]},
@@ -130,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_over_would_not_have_been_kept() {
+    fn decode_skips_only_stripped_fields() {
         let changes: [fn(&mut Pod); 4] = [
             |_| {},
             |pod| pod.metadata.finalizers = Some(vec![TRACKING_FINALIZER.into()]),
@@ -138,12 +143,12 @@ mod tests {
             |pod| (pod.status, pod.metadata.annotations) = (None, Some([("phase".into(), "Succeeded".into())].into())),
         ];
         for change in changes {
-            let mut whole = pod(Value::Null);
-            change(&mut whole);
-            let mut decoded = decode(&json!(whole).to_string()).unwrap();
-            assert_ne!(decoded, whole);
-            [&mut decoded, &mut whole].into_iter().for_each(reduce);
-            assert_eq!(decoded, whole);
+            let mut full = pod(Value::Null);
+            change(&mut full);
+            let mut decoded = decode(&json!(full).to_string()).unwrap();
+            assert_ne!(decoded, full);
+            [&mut decoded, &mut full].into_iter().for_each(strip);
+            assert_eq!(decoded, full);
         }
     }
 }

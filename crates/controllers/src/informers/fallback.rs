@@ -1,7 +1,7 @@
-//! Objects that our types cannot hold. Kubernetes' own API server stores some, as with a time in the last hours of the year 9999.
+//! Decoders that fall back to metadata for objects that the typed structs cannot represent.
 //!
-//! In: the text of a Job, CronJob or Pod. Out: the object, or else little more than its metadata: no template, no schedule. Never: a list
-//! that fails for one of them: whoever may create a Job could stop all others.
+//! kube-apiserver accepts some, such as timestamps late in the year 9999. Without a fallback, one
+//! such object would fail the whole list and stop all Jobs.
 
 use super::cached_pods;
 use k8s_openapi::api::core::v1::Pod;
@@ -13,21 +13,30 @@ use piecework_client::informer::{
 use piecework_codec::Codec;
 use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 
-const OF_POD: Projection =
+const MINIMAL_POD_FIELDS: Projection =
     Only(&[("metadata", AllBut(&[("deletionTimestamp", Nothing), ("managedFields", Nothing)])), ("status", Only(&[("phase", All)]))]);
 
-pub fn whole<K: Resource<DynamicType = ()> + Codec>(text: &str) -> serde_json::Result<K> {
-    decoding::whole(text).or_else(|error| rest(text, Only(&[METADATA]), &error))
+/// Decodes a Job or CronJob, falling back to its metadata.
+///
+/// # Errors
+///
+/// Fails if even the metadata cannot be decoded.
+pub fn decode_object<K: Resource<DynamicType = ()> + Codec>(text: &str) -> serde_json::Result<K> {
+    decoding::decode_full(text).or_else(|error| decode_partial(text, Only(&[METADATA]), &error))
 }
 
-/// It still counts for its Job, which would otherwise make another.
-pub fn pod(text: &str) -> serde_json::Result<Pod> {
-    cached_pods::decode(text).or_else(|error| rest(text, OF_POD, &error))
+/// Decodes a Pod, falling back to its metadata and phase so that its Job does not replace it.
+///
+/// # Errors
+///
+/// Fails if even those fields cannot be decoded.
+pub fn decode_pod(text: &str) -> serde_json::Result<Pod> {
+    cached_pods::decode(text).or_else(|error| decode_partial(text, MINIMAL_POD_FIELDS, &error))
 }
 
-fn rest<K: Resource<DynamicType = ()> + Codec>(text: &str, safe: Projection, error: &serde_json::Error) -> serde_json::Result<K> {
-    let object: K = decoding::decode(text, safe)?;
-    tracing::warn!("little of {} {} can be read: {error}", K::kind(&()), object_key(object.meta()));
+fn decode_partial<K: Resource<DynamicType = ()> + Codec>(text: &str, projection: Projection, error: &serde_json::Error) -> serde_json::Result<K> {
+    let object: K = decoding::decode(text, projection)?;
+    tracing::warn!("failed to decode {} {}; using only its metadata: {error}", K::kind(&()), object_key(object.meta()));
     Ok(object)
 }
 
@@ -39,17 +48,17 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_cannot_be_read_asks_for_nothing() {
-        for (time, is_read) in [("2026-01-01T00:00:00Z", true), ("9999-12-31T23:59:59Z", false)] {
+    fn falls_back_for_unrepresentable_timestamps() {
+        for (time, is_decoded) in [("2026-01-01T00:00:00Z", true), ("9999-12-31T23:59:59Z", false)] {
             let template = json!({"metadata": {"creationTimestamp": time}});
-            let job: Job = whole(&json!({"metadata": {"name": "a"}, "spec": {"template": template}}).to_string()).unwrap();
-            assert_eq!((job.metadata.name.as_deref(), job.spec.is_some()), (Some("a"), is_read));
+            let job: Job = decode_object(&json!({"metadata": {"name": "a"}, "spec": {"template": template}}).to_string()).unwrap();
+            assert_eq!((job.metadata.name.as_deref(), job.spec.is_some()), (Some("a"), is_decoded));
             let spec = json!({"schedule": "@daily", "jobTemplate": template});
-            let cron_job: CronJob = whole(&json!({"metadata": {"name": "a"}, "spec": spec}).to_string()).unwrap();
-            assert_eq!(!cron_job.spec.schedule.is_empty(), is_read);
+            let cron_job: CronJob = decode_object(&json!({"metadata": {"name": "a"}, "spec": spec}).to_string()).unwrap();
+            assert_eq!(!cron_job.spec.schedule.is_empty(), is_decoded);
             let status =
-                pod(&json!({"metadata": {}, "status": {"phase": "Failed", "startTime": time}}).to_string()).unwrap().status.unwrap();
-            assert_eq!((status.phase.as_deref(), status.start_time.is_some()), (Some("Failed"), is_read));
+                decode_pod(&json!({"metadata": {}, "status": {"phase": "Failed", "startTime": time}}).to_string()).unwrap().status.unwrap();
+            assert_eq!((status.phase.as_deref(), status.start_time.is_some()), (Some("Failed"), is_decoded));
         }
     }
 }

@@ -1,13 +1,11 @@
-//! What the caches keep of a Job that has finished. It stays until somebody deletes it, and its template is the largest part of it.
-//!
-//! In: a Job from the API server. Out: the same Job without what no controller reads of it. Never: a change to a Job that may yet create a
-//! Pod.
+//! Reduces the memory used by cached Jobs that have finished.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_reconcile::job::conditions::finished;
+use piecework_reconcile::job::conditions::is_finished;
 
-pub fn reduce(job: &mut Job) {
-    if finished(job)
+/// Drops the Pod template of a finished Job. It is the largest field and is no longer needed.
+pub fn strip(job: &mut Job) {
+    if is_finished(job)
         && let Some(spec) = &mut job.spec
     {
         spec.template = Default::default();
@@ -26,12 +24,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_finished_job_loses_its_template() {
-        let (whole, none) = (json!({"spec": {"containers": [{"name": "main"}]}}), json!({}));
-        for (condition, left) in [("Complete", &none), ("Failed", &none), ("FailureTarget", &whole), ("Suspended", &whole)] {
-            let mut cached = job(condition, &whole);
-            reduce(&mut cached);
-            assert_eq!(cached, job(condition, left), "{condition}");
+    fn strips_template_only_when_finished() {
+        let (full, empty) = (json!({"spec": {"containers": [{"name": "main"}]}}), json!({}));
+        for (condition, expected) in [("Complete", &empty), ("Failed", &empty), ("FailureTarget", &full), ("Suspended", &full)] {
+            let mut cached = job(condition, &full);
+            strip(&mut cached);
+            assert_eq!(cached, job(condition, expected), "{condition}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Indexes by which Jobs and Pods without a controller find each other. Such Pods may be thousands: client libraries leave them behind
-//! whenever they delete a Job.
+//! Indexes that match Jobs with the Pods they may adopt.
 //!
-//! In: Jobs and Pods. Out: values of indexes. Never: different values for a Job and a Pod that its selector matches.
+//! There can be thousands of Pods without a controller, because client libraries orphan them when
+//! deleting a Job. A Job and any such Pod that it selects always share an index value.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ pub const BY_SCOPE: &str = "adoption scope";
 /// Index of Pods that have the tracking finalizer but no controller, by namespace.
 pub const UNCONTROLLED_TRACKED: &str = "uncontrolled and tracked";
 
+/// Registers the adoption indexes.
 pub fn add_indexes(informers: &mut Informers) {
     informers.jobs.informer.add_index(BY_SCOPE, |job: &Job| vec![scope(job)]);
     informers.pods.informer.add_index(BY_SCOPE, scopes);
@@ -25,21 +26,22 @@ pub fn add_indexes(informers: &mut Informers) {
     });
 }
 
-/// Where a Job looks for Pods to adopt: among those with one label of its selector, or else in its whole namespace.
+/// Returns the Job's index value: one label of its selector, or else its namespace.
 pub fn scope(job: &Job) -> String {
     let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
-    let wanted = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
-    // Any is right. The longest value is likely the one that tells Jobs apart, as the UID of a generated selector does.
-    let label = wanted.into_iter().flatten().max_by_key(|(_, value)| value.len());
+    let match_labels = job.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    // Any label is correct, but the longest value, such as a generated UID, is likely the most
+    // selective.
+    let label = match_labels.into_iter().flatten().max_by_key(|(_, value)| value.len());
     label.map_or_else(|| namespace.to_owned(), |label| with_label(namespace, label))
 }
 
-/// The Jobs whose selectors may match a Pod without a controller.
+/// Returns the Jobs whose selectors may match a Pod without a controller.
 pub fn candidates(jobs: &Cache<Job>, pod: &Pod) -> Vec<Arc<Job>> {
     scopes(pod).iter().flat_map(|scope| jobs.by_index(BY_SCOPE, scope)).collect()
 }
 
-/// Where a Pod is found; nowhere if it has a controller.
+/// Returns the Pod's index values, or none if it has a controller.
 fn scopes(pod: &Pod) -> Vec<String> {
     if ownership::controller(&pod.metadata).is_some() {
         return Vec::new();
@@ -62,22 +64,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_meets_the_pods_that_it_may_adopt() {
-        let of = |uid: &str| json!({CONTROLLER_UID_LABELS[1]: uid, "app": "a"});
-        // (what the Job selects, the Pod's namespace and labels, do they meet?)
+    fn job_and_adoptable_pod_share_scope() {
+        let labels_for = |uid: &str| json!({CONTROLLER_UID_LABELS[1]: uid, "app": "a"});
+        // (Job selector, Pod namespace, Pod labels, expected match)
         let rows = [
-            (of("1"), "n", of("1"), true),
-            (json!({"app": "a"}), "n", of("1"), true),
+            (labels_for("1"), "n", labels_for("1"), true),
+            (json!({"app": "a"}), "n", labels_for("1"), true),
             (json!(null), "n", json!(null), true),
-            (of("1"), "n", of("2"), false),
-            (of("1"), "n", json!({"app": "a"}), false),
+            (labels_for("1"), "n", labels_for("2"), false),
+            (labels_for("1"), "n", json!({"app": "a"}), false),
             (json!({"app": "a", "run": "r1"}), "n", json!({"app": "a", "run": "r2"}), false),
-            (of("1"), "other", of("1"), false),
+            (labels_for("1"), "other", labels_for("1"), false),
         ];
-        for (selected, namespace, labels, meet) in rows {
-            let job = json!({"metadata": {"namespace": "n"}, "spec": {"selector": {"matchLabels": selected}, "template": {}}});
+        for (selector, namespace, labels, expected) in rows {
+            let job = json!({"metadata": {"namespace": "n"}, "spec": {"selector": {"matchLabels": selector}, "template": {}}});
             let pod = json!({"metadata": {"namespace": namespace, "labels": labels}});
-            assert_eq!(scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())), meet, "{selected} {labels}");
+            assert_eq!(scopes(&from_value(pod).unwrap()).contains(&scope(&from_value(job).unwrap())), expected, "{selector} {labels}");
         }
     }
 }

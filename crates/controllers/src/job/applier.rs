@@ -1,12 +1,12 @@
-//! Carries out a Job's plan, stage by stage, through the API.
+//! Applies a Job plan through the API, recording expectations and publishing Events.
 //!
-//! In: the Job the plan was made for, the plan. Out: writes, facts for the memory, Events after success. Never: another order, a stage
-//! after a failed one, except that Pods are still created when somebody forbids to take a finalizer away.
+//! Stages run in order and stop at the first failure. As an exception, Pods are still created after
+//! a finalizer removal is denied.
 
-use super::{instrumentation, new_pods::NewPods, quota_waiters, state::Memory};
+use super::{instrumentation, new_pods::NewPods, quota_waiters, state::JobStates};
 use crate::{
     metrics::Metrics,
-    writes::{self, Done, FIELD_MANAGER, each, may_have_happened, namespace_terminating, said},
+    writes::{self, WriteOutcome, FIELD_MANAGER, run_all, has_unknown_outcome, is_namespace_terminating, error_message},
 };
 use futures::future::join_all;
 use k8s_openapi::api::{
@@ -24,55 +24,58 @@ use piecework_client::{
     recorder::{EventNote, EventType, Recorder},
 };
 use piecework_reconcile::{
-    job::{Fact, Plan, Stage, StatusWrite, claim, conditions::SUCCESS_CRITERIA_MET},
+    job::{Observation, Plan, Stage, StatusWrite, claim, conditions::SUCCESS_CRITERIA_MET},
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 use serde_json::json;
 use std::sync::Arc;
 
+/// A failure to apply a plan.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("{what}: {source}")]
-    Request { what: &'static str, source: Box<kube::Error> },
-    #[error("the Job was deleted or replaced since it was read; no Pod is adopted")]
+    #[error("failed to {operation}: {source}")]
+    Request { operation: &'static str, source: Box<kube::Error> },
+    #[error("cannot adopt Pods: the Job was deleted or recreated")]
     JobChanged,
-    /// The Job goes with its namespace: the plan ends here, and there is nothing to try again (spec/jobs.md 4.8).
-    #[error("the namespace is going away")]
+    /// Not retried, because the Job is deleted with its namespace (spec/jobs.md 4.8).
+    #[error("the namespace is terminating")]
     NamespaceTerminating,
     #[error("unable to create pods, no labels")]
     NoLabels,
-    /// `got_some`: other Pods were created before.
-    #[error("a quota has no room for more Pods: {lacks}")]
-    NoRoom { lacks: String, got_some: bool },
+    /// `shortage` names the quota and the request. `made_progress` is set if some Pods were created
+    /// first.
+    #[error("failed to create a Pod: exceeded quota: {shortage}")]
+    QuotaExceeded { shortage: String, made_progress: bool },
 }
 
 impl ApplyError {
-    /// The server's answer, if it will be the same the next time.
-    fn refusal(&self) -> Option<&kube::Error> {
+    /// Returns the server's error if a retry would be rejected too.
+    fn rejection(&self) -> Option<&kube::Error> {
         let ApplyError::Request { source, .. } = self else { return None };
         matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422)).then_some(source)
     }
 }
 
-fn request(what: &'static str) -> impl Fn(kube::Error) -> ApplyError {
-    move |source| ApplyError::Request { what, source: Box::new(source) }
+fn request_error(operation: &'static str) -> impl Fn(kube::Error) -> ApplyError {
+    move |source| ApplyError::Request { operation, source: Box::new(source) }
 }
 
+/// Executes Job plans.
 pub struct Applier {
     client: Client,
     recorder: Recorder,
     pods: Cache<Pod>,
-    memory: Memory,
+    states: JobStates,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
 }
 
-/// One plan on its way.
-struct Run<'a> {
+/// The state of one plan being applied.
+struct PlanRun<'a> {
     applier: &'a Applier,
-    /// As the plan was made for it.
+    /// The Job that the plan was computed from.
     job: &'a Job,
-    /// Its metadata and status after the last write.
+    /// The Job's metadata and status after the last write.
     written: Option<Job>,
     new_pods: NewPods,
     uid: String,
@@ -81,51 +84,58 @@ struct Run<'a> {
 }
 
 impl Applier {
-    pub fn new(client: Client, recorder: Recorder, pods: Cache<Pod>, memory: Memory, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) -> Self {
-        Applier { client, recorder, pods, memory, clock, metrics }
+    /// Creates an applier that records its writes in `states`.
+    pub fn new(client: Client, recorder: Recorder, pods: Cache<Pod>, states: JobStates, clock: Arc<dyn Clock>, metrics: Arc<Metrics>) -> Self {
+        Applier { client, recorder, pods, states, clock, metrics }
     }
 
+    /// Applies the stages of `plan` in order.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the stage that failed.
     pub async fn apply(&self, job: &Job, mut plan: Plan) -> Result<(), ApplyError> {
-        // As most are: each of a Job's own writes wakes it once more.
+        // Most plans are empty, because each of the controller's writes triggers another sync.
         if plan.stages.is_empty() && plan.events.is_empty() && plan.problems.is_empty() {
             return Ok(());
         }
         let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
-        let mut run = Run {
+        let mut run = PlanRun {
             applier: self,
             uid: ownership::uid(&job.metadata).to_owned(),
             job,
             written: None,
-            new_pods: NewPods::take(&mut plan).map_err(request("encode a Pod"))?,
+            new_pods: NewPods::take(&mut plan).map_err(request_error("encode a Pod"))?,
             jobs: Api::namespaced(self.client.clone(), namespace),
             pods: Api::namespaced(self.client.clone(), namespace),
         };
         for problem in &plan.problems {
-            run.tell(EventType::Warning, "UnsupportedField", problem.message.clone());
+            run.publish_event(EventType::Warning, "UnsupportedField", problem.message.clone());
         }
         let mut events = plan.events.into_iter().peekable();
         while let Some(event) = events.next_if(|event| event.after_stage.is_none()) {
-            run.tell(kind(event.warning), &event.reason, event.message);
+            run.publish_event(event_type(event.warning), &event.reason, event.message);
         }
         let mut stages = plan.stages.into_iter().enumerate().peekable();
         while let Some((index, stage)) = stages.next() {
-            let strips = matches!(stage, Stage::RemoveFinalizers(_));
-            let outcome = run.stage(stage).await;
-            // An admission webhook may do so for good, for one old Pod. The work goes on then, and only the end waits, as upstream. What
-            // the new Pods replace is noted in the status already.
-            if let Some(refusal) = outcome.as_ref().err().filter(|_| strips).and_then(ApplyError::refusal) {
-                run.tell(EventType::Warning, "FailedRemoveFinalizer", format!("Error removing a finalizer: {}", said(refusal)));
+            let removes_finalizers = matches!(stage, Stage::RemoveFinalizers(_));
+            let outcome = run.apply_stage(stage).await;
+            // An admission webhook may permanently deny this for one Pod. As upstream, keep
+            // creating Pods and block only completion. The Pods being replaced are already recorded
+            // in the status.
+            if let Some(rejection) = outcome.as_ref().err().filter(|_| removes_finalizers).and_then(ApplyError::rejection) {
+                run.publish_event(EventType::Warning, "FailedRemoveFinalizer", format!("Error removing a finalizer: {}", error_message(rejection)));
                 if let Some((_, creations)) = stages.find(|(_, stage)| matches!(stage, Stage::CreatePods(_))) {
-                    run.stage(creations).await?;
+                    run.apply_stage(creations).await?;
                 }
             }
-            // What became of the Job is told after its new Pods, as upstream, also when they are refused.
+            // As upstream, publish Job Events after Pod creation, even if that fails.
             if outcome.is_ok() && matches!(stages.peek(), Some((_, Stage::CreatePods(_)))) {
                 continue;
             }
             let applied = if outcome.is_ok() { Some(index) } else { index.checked_sub(1) };
             while let Some(event) = events.next_if(|event| event.after_stage <= applied) {
-                run.tell(kind(event.warning), &event.reason, event.message);
+                run.publish_event(event_type(event.warning), &event.reason, event.message);
             }
             outcome?;
         }
@@ -133,7 +143,7 @@ impl Applier {
     }
 }
 
-fn name_of(stage: &Stage) -> &'static str {
+fn stage_name(stage: &Stage) -> &'static str {
     match stage {
         Stage::ReleasePods(_) => "ReleasePods",
         Stage::AdoptPods(_) => "AdoptPods",
@@ -144,60 +154,60 @@ fn name_of(stage: &Stage) -> &'static str {
     }
 }
 
-fn kind(warning: bool) -> EventType {
+fn event_type(warning: bool) -> EventType {
     if warning { EventType::Warning } else { EventType::Normal }
 }
 
-impl Run<'_> {
-    fn newest(&self) -> &Job {
+impl PlanRun<'_> {
+    fn latest_job(&self) -> &Job {
         self.written.as_ref().unwrap_or(self.job)
     }
 
     fn status(&self) -> Option<&JobStatus> {
-        self.newest().status.as_ref()
+        self.latest_job().status.as_ref()
     }
 
-    fn tell(&self, event_type: EventType, reason: &str, message: String) {
-        let note = EventNote { object: object_reference(self.newest()), event_type, reason: reason.to_owned(), message };
+    fn publish_event(&self, event_type: EventType, reason: &str, message: String) {
+        let note = EventNote { object: object_reference(self.latest_job()), event_type, reason: reason.to_owned(), message };
         self.applier.recorder.publish(note);
     }
 
-    fn learn(&self, fact: Fact) {
-        self.applier.memory.learn(&self.uid, fact);
+    fn record(&self, fact: Observation) {
+        self.applier.states.record(&self.uid, fact);
     }
 
-    /// The Pod as the cache shows it now.
-    fn shown(&self, pod: &ObjectRef) -> Option<Arc<Pod>> {
+    /// Returns the cached Pod with this UID.
+    fn cached_pod(&self, pod: &ObjectRef) -> Option<Arc<Pod>> {
         let key = format!("{}/{}", pod.namespace, pod.name);
-        self.applier.pods.get(&key).filter(|shown| ownership::uid(&shown.metadata) == pod.uid)
+        self.applier.pods.get(&key).filter(|cached| ownership::uid(&cached.metadata) == pod.uid)
     }
 
-    async fn stage(&mut self, stage: Stage) -> Result<(), ApplyError> {
-        let name = name_of(&stage);
-        self.carry_out(stage).await?;
-        // The crash driver lets servers die at these lines.
+    async fn apply_stage(&mut self, stage: Stage) -> Result<(), ApplyError> {
+        let name = stage_name(&stage);
+        self.execute(stage).await?;
+        // Crash tests use this event as a crash point.
         tracing::trace!(job = self.job.metadata.name, stage = name, "applied");
         Ok(())
     }
 
-    async fn carry_out(&mut self, stage: Stage) -> Result<(), ApplyError> {
+    async fn execute(&mut self, stage: Stage) -> Result<(), ApplyError> {
         match stage {
             Stage::ReleasePods(pods) => {
                 let owner = [self.uid.clone()];
                 let requests = pods.iter().map(|pod| writes::drop_owners(&self.pods, pod, &owner, &[TRACKING_FINALIZER]));
-                each(requests.collect()).await.map_err(request("release a Pod"))
+                run_all(requests.collect()).await.map_err(request_error("release a Pod"))
             }
             Stage::AdoptPods(pods) => self.adopt(&pods).await,
-            Stage::DeletePods { pods, uncounted } => each(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await,
+            Stage::DeletePods { pods, uncounted } => run_all(pods.iter().map(|pod| self.delete(pod, uncounted)).collect()).await,
             Stage::WriteStatus(write) => self.write_status(*write).await,
-            Stage::RemoveFinalizers(pods) => each(pods.iter().map(|pod| self.strip(pod, false)).collect()).await,
+            Stage::RemoveFinalizers(pods) => run_all(pods.iter().map(|pod| self.remove_finalizer(pod, false)).collect()).await,
             Stage::CreatePods(_) => self.create().await,
         }
     }
 
     async fn adopt(&self, pods: &[ObjectRef]) -> Result<(), ApplyError> {
         let name = self.job.metadata.name.as_deref().unwrap_or_default();
-        let fresh = self.jobs.get_opt(name).await.map_err(request("read the Job before adopting"))?;
+        let fresh = self.jobs.get_opt(name).await.map_err(request_error("read the Job before adopting"))?;
         if !fresh.is_some_and(|fresh| ownership::uid(&fresh.metadata) == self.uid && fresh.metadata.deletion_timestamp.is_none()) {
             return Err(ApplyError::JobChanged);
         }
@@ -208,53 +218,55 @@ impl Run<'_> {
             let (api, name) = (self.pods.clone(), pod.name.clone());
             async move { patch::<Pod>(&api, &name, FIELD_MANAGER, &Patch::Strategic(document)).await }
         };
-        each(pods.iter().map(adopt).collect()).await.map_err(request("adopt a Pod"))
+        run_all(pods.iter().map(adopt).collect()).await.map_err(request_error("adopt a Pod"))
     }
 
-    async fn strip(&self, pod: &ObjectRef, unchanged: bool) -> Result<(), ApplyError> {
+    async fn remove_finalizer(&self, pod: &ObjectRef, if_unchanged: bool) -> Result<(), ApplyError> {
         let stored =
-            writes::remove_finalizer(&self.pods, pod, TRACKING_FINALIZER, unchanged).await.map_err(request("remove a finalizer"))?;
-        let overtaken = || {
-            let Some(shown) = self.shown(pod) else { return true };
+            writes::remove_finalizer(&self.pods, pod, TRACKING_FINALIZER, if_unchanged).await.map_err(request_error("remove a finalizer"))?;
+        let already_observed = || {
+            let Some(cached) = self.cached_pod(pod) else { return true };
             let written = stored.as_ref().and_then(|stored| stored.resource_version.as_ref()?.parse().ok());
-            // A Pod that goes with its last finalizer makes no new version: the answer has that which the cache still shows, finalizer and
-            // all. To take this for the news would count the Pod twice.
-            let tracked = ownership::has_finalizer(&shown.metadata, TRACKING_FINALIZER);
-            let versions = ownership::revision(&shown.metadata).zip(written);
-            versions.is_some_and(|(shown, written)| shown > written || (shown == written && !tracked))
+            // Removing the last finalizer deletes the Pod without a new version, so the response
+            // matches the cached Pod that still has the finalizer. Treating that as observed would
+            // count the Pod twice.
+            let tracked = ownership::has_finalizer(&cached.metadata, TRACKING_FINALIZER);
+            let versions = ownership::revision(&cached.metadata).zip(written);
+            versions.is_some_and(|(cached, written)| cached > written || (cached == written && !tracked))
         };
-        self.applier.memory.learn_unless(&self.uid, Fact::FinalizerRemoved { pod_uid: pod.uid.clone() }, overtaken);
+        self.applier.states.record_unless(&self.uid, Observation::FinalizerRemoved { pod_uid: pod.uid.clone() }, already_observed);
         Ok(())
     }
 
     async fn delete(&self, pod: &ObjectRef, uncounted: bool) -> Result<(), ApplyError> {
         let pod_uid = pod.uid.clone();
-        // Somebody else's deletion may have come into the cache since the decision; waiting to see it once more would hold the Job up.
-        let overtaken = || self.shown(pod).is_none_or(|shown| shown.metadata.deletion_timestamp.is_some());
-        let asked = Fact::DeletionAsked { pod_uid: pod_uid.clone(), at: self.applier.clock.now() };
-        self.applier.memory.learn_unless(&self.uid, asked, overtaken);
+        // If the cache already shows a deletion by another client, the expectation would never be
+        // met.
+        let already_observed = || self.cached_pod(pod).is_none_or(|cached| cached.metadata.deletion_timestamp.is_some());
+        let fact = Observation::DeletionRequested { pod_uid: pod_uid.clone(), at: self.applier.clock.now() };
+        self.applier.states.record_unless(&self.uid, fact, already_observed);
         let outcome = async {
             if uncounted {
-                self.strip(pod, true).await?;
+                self.remove_finalizer(pod, true).await?;
             }
-            writes::delete(&self.pods, pod, PropagationPolicy::Background).await.map_err(request("delete a Pod"))
+            writes::delete(&self.pods, pod, PropagationPolicy::Background).await.map_err(request_error("delete a Pod"))
         };
         match outcome.await {
-            Ok(Done::Now) => {
-                self.tell(EventType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.name));
+            Ok(WriteOutcome::Applied) => {
+                self.publish_event(EventType::Normal, "SuccessfulDelete", format!("Deleted pod: {}", pod.name));
                 Ok(())
             }
-            Ok(Done::WasGone) => {
-                self.learn(Fact::DeletionFailed { pod_uid });
+            Ok(WriteOutcome::AlreadyDeleted) => {
+                self.record(Observation::DeletionFailed { pod_uid });
                 Ok(())
             }
             Err(error) => {
-                self.learn(Fact::DeletionFailed { pod_uid });
-                // A Pod that has changed since the decision is looked at again when the cache shows it; nothing went wrong.
+                self.record(Observation::DeletionFailed { pod_uid });
+                // A conflict is not worth a warning: the Pod changed and will be synced again.
                 if let ApplyError::Request { source, .. } = &error
                     && !is_conflict(source)
                 {
-                    self.tell(EventType::Warning, "FailedDelete", format!("Error deleting: {}", said(source)));
+                    self.publish_event(EventType::Warning, "FailedDelete", format!("Error deleting: {}", error_message(source)));
                 }
                 Err(error)
             }
@@ -262,22 +274,22 @@ impl Run<'_> {
     }
 
     async fn write_status(&mut self, write: StatusWrite) -> Result<(), ApplyError> {
-        // Whoever writes a status cannot change the specification, so it stays at home.
-        let mut sent = Job { metadata: self.newest().metadata.clone(), spec: None, status: Some(write.status) };
-        sent.metadata.managed_fields = None;
-        let mut answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
-        if answer.as_ref().is_err_and(wants_success_policy) {
-            if let Some(conditions) = sent.status.as_mut().and_then(|status| status.conditions.as_mut()) {
+        // Omit the spec, which status updates ignore.
+        let mut update = Job { metadata: self.latest_job().metadata.clone(), spec: None, status: Some(write.status) };
+        update.metadata.managed_fields = None;
+        let mut result = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &update).await;
+        if result.as_ref().is_err_and(requires_success_policy) {
+            if let Some(conditions) = update.status.as_mut().and_then(|status| status.conditions.as_mut()) {
                 conditions.retain(|condition| condition.type_ != SUCCESS_CRITERIA_MET);
             }
-            answer = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &sent).await;
+            result = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &update).await;
         }
-        sent.metadata.resource_version = answer.map_err(request("write the status"))?.resource_version;
-        instrumentation::status_written(&self.applier.metrics, self.job, [self.status(), sent.status.as_ref()], write.terminal);
-        self.written = Some(sent);
-        self.learn(Fact::StatusWritten {
+        update.metadata.resource_version = result.map_err(request_error("write the status"))?.resource_version;
+        instrumentation::record_status_write(&self.applier.metrics, self.job, [self.status(), update.status.as_ref()], write.terminal);
+        self.written = Some(update);
+        self.record(Observation::StatusWritten {
             job_uid: self.uid.clone(),
-            resource_version: self.newest().metadata.resource_version.clone().unwrap_or_default(),
+            resource_version: self.latest_job().metadata.resource_version.clone().unwrap_or_default(),
             backoff: write.backoff,
             terminal: write.terminal,
             at: self.applier.clock.now(),
@@ -286,50 +298,51 @@ impl Run<'_> {
     }
 
     async fn create(&mut self) -> Result<(), ApplyError> {
-        let NewPods { bodies, lack_labels, are_retries } = std::mem::take(&mut self.new_pods);
-        if lack_labels {
-            self.tell(EventType::Warning, "FailedCreate", format!("Error creating: {}", ApplyError::NoLabels));
-            self.learn(Fact::CreationsFailed { count: 0 });
+        let NewPods { bodies, has_unlabeled, has_retries } = std::mem::take(&mut self.new_pods);
+        if has_unlabeled {
+            self.publish_event(EventType::Warning, "FailedCreate", format!("Error creating: {}", ApplyError::NoLabels));
+            self.record(Observation::CreationsFailed { count: 0 });
             return Err(ApplyError::NoLabels);
         }
-        let asked = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let was_refused = self.applier.memory.was_refused(&self.uid);
-        self.learn(Fact::CreationsAsked { count: asked(bodies.len()), at: self.applier.clock.now() });
-        // Upstream begins with one and doubles, so that a refusal costs one request. Where the Job has Pods, creating some is known to
-        // work, unless that was refused the last time.
+        let to_u32 = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let was_rejected = self.applier.states.was_rejected(&self.uid);
+        self.record(Observation::CreationsRequested { count: to_u32(bodies.len()), at: self.applier.clock.now() });
+        // Upstream starts with one Pod and doubles the batch, so that a rejection costs one
+        // request. Existing Pods show that creation works, so start with their number unless the
+        // last attempt was rejected.
         let status = self.status();
-        let known_to_work = status.map_or(0, |status| status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0)));
-        let noted = status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref()).map_or(0, Vec::len);
-        let reason = instrumentation::creation_reason(self.job, status, are_retries);
-        let known_to_work = if was_refused { 0 } else { usize::try_from(known_to_work).unwrap_or(0).saturating_add(noted).max(1) };
-        let (mut rest, mut created) = (bodies.into_iter(), 0);
-        while rest.len() > 0 {
-            let now = known_to_work.saturating_add(created).clamp(1, rest.len());
-            let requests = rest.by_ref().take(now).map(|pod| metadata_only::create_encoded(&self.pods, FIELD_MANAGER, pod));
+        let initial_batch = status.map_or(0, |status| status.active.unwrap_or(0).saturating_add(status.succeeded.unwrap_or(0)));
+        let uncounted = status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.succeeded.as_ref()).map_or(0, Vec::len);
+        let reason = instrumentation::creation_reason(self.job, status, has_retries);
+        let initial_batch = if was_rejected { 0 } else { usize::try_from(initial_batch).unwrap_or(0).saturating_add(uncounted).max(1) };
+        let (mut remaining, mut created) = (bodies.into_iter(), 0);
+        while remaining.len() > 0 {
+            let batch_size = initial_batch.saturating_add(created).clamp(1, remaining.len());
+            let requests = remaining.by_ref().take(batch_size).map(|pod| metadata_only::create_encoded(&self.pods, FIELD_MANAGER, pod));
             let outcomes = join_all(requests).await;
             let mut failed = Vec::new();
             for outcome in outcomes {
                 match outcome {
-                    Ok(pod) => self.tell(EventType::Normal, "SuccessfulCreate", format!("Created pod: {}", pod.name.unwrap_or_default())),
+                    Ok(pod) => self.publish_event(EventType::Normal, "SuccessfulCreate", format!("Created pod: {}", pod.name.unwrap_or_default())),
                     Err(error) => failed.push(error),
                 }
             }
             let count = failed.len();
-            created += now - count;
-            self.applier.metrics.pods_created(reason, (now - count) as u64, count as u64);
-            let doubted = failed.iter().filter(|error| may_have_happened(error)).count();
+            created += batch_size - count;
+            self.applier.metrics.record_pod_creations(reason, (batch_size - count) as u64, count as u64);
+            let unconfirmed = failed.iter().filter(|error| has_unknown_outcome(error)).count();
             if let Some(error) = failed.into_iter().next() {
-                self.learn(Fact::CreationsFailed { count: asked(count - doubted + rest.len()) });
-                if doubted > 0 {
-                    self.learn(Fact::CreationsInDoubt { count: asked(doubted), at: self.applier.clock.now() });
+                self.record(Observation::CreationsFailed { count: to_u32(count - unconfirmed + remaining.len()) });
+                if unconfirmed > 0 {
+                    self.record(Observation::CreationsUncertain { count: to_u32(unconfirmed), at: self.applier.clock.now() });
                 }
-                if namespace_terminating(&error) {
+                if is_namespace_terminating(&error) {
                     return Err(ApplyError::NamespaceTerminating);
                 }
-                self.tell(EventType::Warning, "FailedCreate", format!("Error creating: {}", said(&error)));
-                return Err(match quota_waiters::lacking(&error) {
-                    Some(lacks) => ApplyError::NoRoom { lacks, got_some: created > 0 },
-                    None => request("create a Pod")(error),
+                self.publish_event(EventType::Warning, "FailedCreate", format!("Error creating: {}", error_message(&error)));
+                return Err(match quota_waiters::parse_shortage(&error) {
+                    Some(shortage) => ApplyError::QuotaExceeded { shortage, made_progress: created > 0 },
+                    None => request_error("create a Pod")(error),
                 });
             }
         }
@@ -337,8 +350,9 @@ impl Run<'_> {
     }
 }
 
-/// Kubernetes 1.30 takes `SuccessCriteriaMet` only from Jobs with a success policy, and `Complete` of all others without it.
-fn wants_success_policy(error: &kube::Error) -> bool {
+/// Detects Kubernetes 1.30, which accepts `SuccessCriteriaMet` only for Jobs with a success policy
+/// and lets other Jobs complete without it.
+fn requires_success_policy(error: &kube::Error) -> bool {
     let kube::Error::Api(status) = error else { return false };
     status.code == 422 && status.message.contains("SuccessCriteriaMet=True for Job without SuccessPolicy")
 }

@@ -1,9 +1,9 @@
-//! The applier alone, against an API server in this process, with a cache whose state the test chooses.
+//! Applier tests with an in-process API server and a frozen Pod cache.
 #![allow(clippy::unwrap_used)]
 
 use super::{
     applier::{Applier, ApplyError},
-    state::Memory,
+    state::JobStates,
 };
 use axum::{
     Json, Router,
@@ -52,40 +52,40 @@ async fn create_job(client: &Client) -> Job {
     Api::default_namespaced(client.clone()).create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap()
 }
 
-fn applier(client: &Client, pods: Cache<Pod>) -> (Applier, Recorder, Memory) {
+fn applier(client: &Client, pods: Cache<Pod>) -> (Applier, Recorder, JobStates) {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (memory, recorder) = (Memory::new(Settings::default()), Recorder::new(client.clone(), "test", clock.clone()));
-    (Applier::new(client.clone(), recorder.clone(), pods, memory.clone(), clock, Arc::default()), recorder, memory)
+    let (states, recorder) = (JobStates::new(Settings::default()), Recorder::new(client.clone(), "test", clock.clone()));
+    (Applier::new(client.clone(), recorder.clone(), pods, states.clone(), clock, Arc::default()), recorder, states)
 }
 
-/// A cache that has seen everything up to now and then stands still.
+/// Returns a synced cache that receives no further updates.
 async fn frozen_cache(client: &Client) -> Cache<Pod> {
     let (informer, cache) = Informer::<Pod>::new(Api::default_namespaced(client.clone()), ListParams::default());
-    let following = tokio::spawn(informer.run());
+    let task = tokio::spawn(informer.run());
     cache.synced().await;
-    following.abort();
+    task.abort();
     cache
 }
 
-async fn told(client: &Client, recorder: &Recorder) -> Vec<String> {
+async fn published_events(client: &Client, recorder: &Recorder) -> Vec<String> {
     recorder.flush().await;
     let events: Api<Event> = Api::default_namespaced(client.clone());
     let line = |event: Event| format!("{}: {}", event.reason.unwrap_or_default(), event.message.unwrap_or_default());
     events.list(&ListParams::default()).await.unwrap().items.into_iter().map(line).collect()
 }
 
-/// A Pod that somebody deletes between the decision to delete it and the request: the cache has shown that deletion already and will not
-/// show it again, so the Job must not wait for it (the expectation would hold it up for five minutes).
+/// A deletion that is already cached produces no further event, so expecting one would block the
+/// Job for five minutes.
 #[tokio::test]
-async fn a_deletion_that_the_cache_shows_already_is_not_waited_for() {
+async fn does_not_expect_already_cached_deletion() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
-    let mut decided = Vec::new();
+    let mut created = Vec::new();
     for name in ["deleted-meanwhile", "running"] {
         let spec = json!({"restartPolicy": "Never", "nodeName": "n", "containers": [{"name": "c", "image": "i"}]});
         let pod = piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
-        decided.push(pods.create(&PostParams::default(), &pod).await.unwrap());
+        created.push(pods.create(&PostParams::default(), &pod).await.unwrap());
     }
     pods.delete("deleted-meanwhile", &DeleteParams::default()).await.unwrap();
     let cache = frozen_cache(&client).await;
@@ -93,161 +93,163 @@ async fn a_deletion_that_the_cache_shows_already_is_not_waited_for() {
 
     let job = create_job(&client).await;
     let uid = ownership::uid(&job.metadata);
-    let (applier, _, memory) = applier(&client, cache);
-    memory.of(uid);
-    let victims = decided.iter().map(|pod| ObjectRef::of(&pod.metadata)).collect();
+    let (applier, _, states) = applier(&client, cache);
+    states.get_or_insert(uid);
+    let victims = created.iter().map(|pod| ObjectRef::from_meta(&pod.metadata)).collect();
     let plan = Plan { stages: vec![Stage::DeletePods { pods: victims, uncounted: false }], ..Plan::default() };
     applier.apply(&job, plan).await.unwrap();
-    let waited_for: Vec<String> = memory.of(uid).deletions.into_iter().collect();
-    assert_eq!(waited_for, [ownership::uid(&decided[1].metadata)], "only the deletion that the cache has yet to show");
+    let pending: Vec<String> = states.get_or_insert(uid).deletions.into_iter().collect();
+    assert_eq!(pending, [ownership::uid(&created[1].metadata)], "only the uncached deletion should be expected");
 }
 
-/// Scaling down is conditional on the Pod as it was decided on; one that has changed since is left for the next sync, without a Warning.
+/// Scaling down is conditional on the Pod's version. A changed Pod is left for the next sync.
 #[tokio::test]
-async fn a_pod_that_has_changed_is_no_failed_delete() {
+async fn delete_conflict_publishes_no_warning() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
-    let pod = pods.create(&PostParams::default(), &template::pod(&job).unwrap()).await.unwrap();
-    let stale = ObjectRef { resource_version: "1".into(), ..ObjectRef::of(&pod.metadata) };
-    let (applier, recorder, memory) = applier(&client, frozen_cache(&client).await);
-    memory.of(ownership::uid(&job.metadata));
+    let pod = pods.create(&PostParams::default(), &template::build_pod(&job).unwrap()).await.unwrap();
+    let stale = ObjectRef { resource_version: "1".into(), ..ObjectRef::from_meta(&pod.metadata) };
+    let (applier, recorder, states) = applier(&client, frozen_cache(&client).await);
+    states.get_or_insert(ownership::uid(&job.metadata));
     let plan = Plan { stages: vec![Stage::DeletePods { pods: vec![stale], uncounted: true }], ..Plan::default() };
     applier.apply(&job, plan).await.unwrap_err();
-    assert_eq!(told(&client, &recorder).await, [""; 0]);
-    assert!(memory.of(ownership::uid(&job.metadata)).deletions.is_empty());
+    assert_eq!(published_events(&client, &recorder).await, [""; 0]);
+    assert!(states.get_or_insert(ownership::uid(&job.metadata)).deletions.is_empty());
     assert!(pods.get(pod.metadata.name.as_deref().unwrap()).await.unwrap().metadata.deletion_timestamp.is_none());
 }
 
-/// spec/jobs.md 5.1: `Error creating: <error>` in the server's words, and nothing when the namespace is going away.
+/// spec/jobs.md 5.1: the Event contains the server's message, and is omitted if the namespace is
+/// terminating.
 #[tokio::test]
-async fn refused_creations_are_told_in_the_servers_words() {
+async fn failed_create_event_contains_server_message() {
     let quota = r#"pods "j-x" is forbidden: exceeded quota: few"#;
-    let leaving = r#"pods "j-x" is forbidden: unable to create new content in namespace default because it is being terminated"#;
+    let terminating = r#"pods "j-x" is forbidden: unable to create new content in namespace default because it is being terminated"#;
     let cause = json!({"causes": [{"reason": "NamespaceTerminating", "message": "namespace default is being terminated", "field": "metadata.namespace"}]});
     // (message, details, Events)
-    let rows = [(quota, json!({}), vec![format!("FailedCreate: Error creating: {quota}")]), (leaving, cause, vec![])];
+    let rows = [(quota, json!({}), vec![format!("FailedCreate: Error creating: {quota}")]), (terminating, cause, vec![])];
     for (message, details, expected) in rows {
         let (router, _directory) = api_server().await;
-        let refusal = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Forbidden", "code": 403, "message": message, "details": details});
-        let client = refusing_pods(router, refusal);
+        let rejection = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Forbidden", "code": 403, "message": message, "details": details});
+        let client = client_rejecting_pods(router, rejection);
         let job = create_job(&client).await;
         let uid = ownership::uid(&job.metadata);
-        let (applier, recorder, memory) = applier(&client, frozen_cache(&client).await);
-        memory.of(uid);
-        let plan = Plan { stages: vec![Stage::CreatePods(vec![template::pod(&job).unwrap(); 3])], ..Plan::default() };
+        let (applier, recorder, states) = applier(&client, frozen_cache(&client).await);
+        states.get_or_insert(uid);
+        let plan = Plan { stages: vec![Stage::CreatePods(vec![template::build_pod(&job).unwrap(); 3])], ..Plan::default() };
         let outcome = applier.apply(&job, plan).await;
         assert_eq!(matches!(outcome, Err(ApplyError::NamespaceTerminating)), expected.is_empty(), "{outcome:?}");
-        assert_eq!(told(&client, &recorder).await, expected);
-        assert_eq!(memory.of(uid).creations, 0, "nothing is waited for");
+        assert_eq!(published_events(&client, &recorder).await, expected);
+        assert_eq!(states.get_or_insert(uid).creations, 0, "no creations should be expected");
     }
 }
 
-/// `kubectl describe` of a resumed Job shows the new Pod before `Resumed`, as upstream, and `Resumed` also when the Pod was refused.
+/// As upstream, `Resumed` follows the Pod creation Event, even if creation fails.
 #[tokio::test]
-async fn what_became_of_the_job_is_told_after_its_new_pods() {
-    let refusal = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Forbidden", "code": 403, "message": "no"});
-    for (refused, expected) in [(false, "SuccessfulCreate"), (true, "FailedCreate")] {
+async fn publishes_job_events_after_pod_creation() {
+    let rejection = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Forbidden", "code": 403, "message": "no"});
+    for (is_rejected, expected) in [(false, "SuccessfulCreate"), (true, "FailedCreate")] {
         let (router, _directory) = api_server().await;
-        let client = if refused { refusing_pods(router, refusal.clone()) } else { Client::new(router, "default") };
+        let client = if is_rejected { client_rejecting_pods(router, rejection.clone()) } else { Client::new(router, "default") };
         let job = create_job(&client).await;
         let (applier, recorder, _) = applier(&client, frozen_cache(&client).await);
         let resumed = PlannedEvent { after_stage: Some(0), warning: false, reason: "Resumed".into(), message: "Job resumed".into() };
-        let stages = vec![Stage::RemoveFinalizers(Vec::new()), Stage::CreatePods(vec![template::pod(&job).unwrap()])];
+        let stages = vec![Stage::RemoveFinalizers(Vec::new()), Stage::CreatePods(vec![template::build_pod(&job).unwrap()])];
         let outcome = applier.apply(&job, Plan { stages, events: vec![resumed], ..Plan::default() }).await;
-        assert_eq!(outcome.is_err(), refused);
-        let told = told(&client, &recorder).await;
-        let reasons: Vec<&str> = told.iter().filter_map(|line| line.split(':').next()).collect();
+        assert_eq!(outcome.is_err(), is_rejected);
+        let events = published_events(&client, &recorder).await;
+        let reasons: Vec<&str> = events.iter().filter_map(|line| line.split(':').next()).collect();
         assert_eq!(reasons, [expected, "Resumed"]);
     }
 }
 
 #[tokio::test]
-async fn a_finalizer_that_may_not_go_keeps_back_the_status_but_no_pod() {
-    // (code of the refusal, Pods afterwards)
+async fn denied_finalizer_removal_blocks_status_but_not_creation() {
+    // (error code, expected Pods)
     for (code, expected) in [(403, 2), (500, 1)] {
         let (router, _directory) = api_server().await;
-        let refusal = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": "no"});
-        let client = refusing(router, refusal, |asked, _| asked.method == Method::PATCH && asked.uri.path().contains("/pods/"));
+        let rejection = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": "no"});
+        let client = rejecting_client(router, rejection, |parts, _| parts.method == Method::PATCH && parts.uri.path().contains("/pods/"));
         let (job, pods) = (create_job(&client).await, Api::<Pod>::default_namespaced(client.clone()));
-        let ended = pods.create(&PostParams::default(), &template::pod(&job).unwrap()).await.unwrap();
+        let finished = pods.create(&PostParams::default(), &template::build_pod(&job).unwrap()).await.unwrap();
         let (applier, recorder, _) = applier(&client, frozen_cache(&client).await);
         let status = JobStatus { succeeded: Some(1), ..JobStatus::default() };
         let count = Stage::WriteStatus(Box::new(StatusWrite { status, backoff: BackoffRecord::default(), terminal: false }));
-        let strip = Stage::RemoveFinalizers(vec![ObjectRef::of(&ended.metadata)]);
-        let stages = vec![strip, count.clone(), Stage::CreatePods(vec![template::pod(&job).unwrap()]), count];
+        let strip = Stage::RemoveFinalizers(vec![ObjectRef::from_meta(&finished.metadata)]);
+        let stages = vec![strip, count.clone(), Stage::CreatePods(vec![template::build_pod(&job).unwrap()]), count];
         applier.apply(&job, Plan { stages, ..Plan::default() }).await.unwrap_err();
         assert_eq!(pods.list(&ListParams::default()).await.unwrap().items.len(), expected);
         assert_eq!(Api::<Job>::default_namespaced(client.clone()).get("j").await.unwrap().status.unwrap_or_default().succeeded, None);
-        let told = told(&client, &recorder).await;
-        assert_eq!(told.contains(&"FailedRemoveFinalizer: Error removing a finalizer: no".to_owned()), expected == 2, "{told:?}");
+        let events = published_events(&client, &recorder).await;
+        assert_eq!(events.contains(&"FailedRemoveFinalizer: Error removing a finalizer: no".to_owned()), expected == 2, "{events:?}");
     }
 }
 
 #[tokio::test]
-async fn a_creation_that_may_have_happened_is_waited_for() {
-    for (code, message, doubted) in [(504, "timeout", 1), (500, "etcdserver: request timed out", 1), (500, "failed calling webhook", 0)] {
+async fn tracks_creation_with_unknown_outcome() {
+    for (code, message, unconfirmed) in [(504, "timeout", 1), (500, "etcdserver: request timed out", 1), (500, "failed calling webhook", 0)] {
         let (router, _directory) = api_server().await;
         let client =
-            refusing_pods(router, json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": message}));
+            client_rejecting_pods(router, json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code, "message": message}));
         let job = create_job(&client).await;
         let uid = ownership::uid(&job.metadata);
-        let (applier, _, memory) = applier(&client, frozen_cache(&client).await);
-        memory.of(uid);
-        let plan = Plan { stages: vec![Stage::CreatePods(vec![template::pod(&job).unwrap(); 3])], ..Plan::default() };
+        let (applier, _, states) = applier(&client, frozen_cache(&client).await);
+        states.get_or_insert(uid);
+        let plan = Plan { stages: vec![Stage::CreatePods(vec![template::build_pod(&job).unwrap(); 3])], ..Plan::default() };
         applier.apply(&job, plan).await.unwrap_err();
-        assert_eq!((memory.of(uid).creations, memory.of(uid).doubted), (0, doubted), "{message}");
+        assert_eq!((states.get_or_insert(uid).creations, states.get_or_insert(uid).uncertain_creations), (0, unconfirmed), "{message}");
     }
 }
 
-/// spec/jobs.md 4.13: a manual selector may be empty, and then nothing gives the Pods a label.
+/// spec/jobs.md 4.13: with an empty manual selector, Pods can have no labels.
 #[tokio::test]
 async fn pods_without_labels_are_not_created() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
-    let (applier, recorder, memory) = applier(&client, frozen_cache(&client).await);
-    memory.of(ownership::uid(&job.metadata));
-    let mut pod = template::pod(&job).unwrap();
+    let (applier, recorder, states) = applier(&client, frozen_cache(&client).await);
+    states.get_or_insert(ownership::uid(&job.metadata));
+    let mut pod = template::build_pod(&job).unwrap();
     pod.metadata.labels = None;
     let plan = Plan { stages: vec![Stage::CreatePods(vec![pod])], ..Plan::default() };
     applier.apply(&job, plan).await.unwrap_err();
-    assert_eq!(told(&client, &recorder).await, ["FailedCreate: Error creating: unable to create pods, no labels"]);
-    let known = memory.of(ownership::uid(&job.metadata));
-    assert_eq!((known.creations, known.refused), (0, true), "the status does not wait for them");
+    assert_eq!(published_events(&client, &recorder).await, ["FailedCreate: Error creating: unable to create pods, no labels"]);
+    let state = states.get_or_insert(ownership::uid(&job.metadata));
+    assert_eq!((state.creations, state.creation_rejected), (0, true), "the creation should be recorded as rejected");
     assert!(Api::<Pod>::default_namespaced(client).list(&ListParams::default()).await.unwrap().items.is_empty());
 }
 
-/// On a server where the answer to the patch is the Pod in the version that the cache shows: its end must not count again until the cache
-/// knows that it is gone.
+/// The patch response has the same version as the cached Pod, which must not be counted again
+/// before its deletion is observed.
 #[tokio::test]
-async fn a_pod_that_goes_with_its_finalizer_is_remembered() {
+async fn tracks_pod_deleted_by_finalizer_removal() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let job = create_job(&client).await;
     let pods: Api<Pod> = Api::default_namespaced(client.clone());
-    let pod = pods.create(&PostParams::default(), &template::pod(&job).unwrap()).await.unwrap();
+    let pod = pods.create(&PostParams::default(), &template::build_pod(&job).unwrap()).await.unwrap();
     let name = pod.metadata.name.as_deref().unwrap();
     pods.delete(name, &DeleteParams::default()).await.unwrap();
-    let (applier, _, memory) = applier(&client, frozen_cache(&client).await);
-    memory.of(ownership::uid(&job.metadata));
-    let plan = Plan { stages: vec![Stage::RemoveFinalizers(vec![ObjectRef::of(&pod.metadata)])], ..Plan::default() };
+    let (applier, _, states) = applier(&client, frozen_cache(&client).await);
+    states.get_or_insert(ownership::uid(&job.metadata));
+    let plan = Plan { stages: vec![Stage::RemoveFinalizers(vec![ObjectRef::from_meta(&pod.metadata)])], ..Plan::default() };
     applier.apply(&job, plan).await.unwrap();
-    assert!(pods.get_opt(name).await.unwrap().is_none(), "it ran nowhere, so only the finalizer held it");
-    let freed: Vec<String> = memory.of(ownership::uid(&job.metadata)).finalizers_removed.into_iter().collect();
-    assert_eq!(freed, [ownership::uid(&pod.metadata)]);
+    assert!(pods.get_opt(name).await.unwrap().is_none(), "an unscheduled Pod should be deleted with its finalizer");
+    let removed: Vec<String> = states.get_or_insert(ownership::uid(&job.metadata)).finalizers_removed.into_iter().collect();
+    assert_eq!(removed, [ownership::uid(&pod.metadata)]);
 }
 
-/// Kubernetes 1.30 refuses `SuccessCriteriaMet` where there is no success policy. The rest of the status must get through.
+/// Kubernetes 1.30 rejects `SuccessCriteriaMet` without a success policy. The rest of the status
+/// must still be written.
 #[tokio::test]
-async fn a_server_that_refuses_the_interim_condition_gets_the_rest() {
-    // (why it refuses, whether the rest is stored)
+async fn retries_status_without_rejected_interim_condition() {
+    // (error message, status is stored)
     let rows = [("cannot set SuccessCriteriaMet=True for Job without SuccessPolicy", true), ("cannot decrease the failed counter", false)];
-    for (why, expected) in rows {
+    for (message, expected) in rows {
         let (router, _directory) = api_server().await;
-        let refusal = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Invalid", "code": 422, "message": why});
-        let client = refusing(router, refusal, |asked, body| asked.method == Method::PUT && body.contains("SuccessCriteriaMet"));
+        let rejection = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Invalid", "code": 422, "message": message});
+        let client = rejecting_client(router, rejection, |parts, body| parts.method == Method::PUT && body.contains("SuccessCriteriaMet"));
         let job = create_job(&client).await;
         let (applier, ..) = applier(&client, frozen_cache(&client).await);
         let mut status = JobStatus { succeeded: Some(1), ..JobStatus::default() };
@@ -256,26 +258,26 @@ async fn a_server_that_refuses_the_interim_condition_gets_the_rest() {
         let outcome = applier.apply(&job, Plan { stages: vec![Stage::WriteStatus(Box::new(write))], ..Plan::default() }).await;
         assert_eq!(outcome.is_ok(), expected, "{outcome:?}");
         let stored = Api::<Job>::default_namespaced(client).get("j").await.unwrap().status.unwrap_or_default();
-        assert_eq!((stored.succeeded, stored.conditions.unwrap_or_default().len()), (expected.then_some(1), 0), "{why}");
+        assert_eq!((stored.succeeded, stored.conditions.unwrap_or_default().len()), (expected.then_some(1), 0), "{message}");
     }
 }
 
-fn refusing_pods(router: Router, refusal: Value) -> Client {
-    refusing(router, refusal, |asked, _| asked.method == Method::POST && asked.uri.path().ends_with("/pods"))
+fn client_rejecting_pods(router: Router, rejection: Value) -> Client {
+    rejecting_client(router, rejection, |parts, _| parts.method == Method::POST && parts.uri.path().ends_with("/pods"))
 }
 
-/// A client of the server that gets `refusal` for what `refuses` finds by head and body.
-fn refusing(router: Router, refusal: Value, refuses: fn(&Parts, &str) -> bool) -> Client {
+/// Returns a client that receives `rejection` for requests that match `should_reject`.
+fn rejecting_client(router: Router, rejection: Value, should_reject: fn(&Parts, &str) -> bool) -> Client {
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (router, refusal) = (router.clone(), refusal.clone());
+        let (router, rejection) = (router.clone(), rejection.clone());
         async move {
-            let (asked, body) = request.into_parts();
+            let (parts, body) = request.into_parts();
             let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();
-            if refuses(&asked, &String::from_utf8_lossy(&body)) {
-                let code = u16::try_from(refusal["code"].as_u64().unwrap()).unwrap();
-                return Ok((StatusCode::from_u16(code).unwrap(), Json(refusal)).into_response());
+            if should_reject(&parts, &String::from_utf8_lossy(&body)) {
+                let code = u16::try_from(rejection["code"].as_u64().unwrap()).unwrap();
+                return Ok((StatusCode::from_u16(code).unwrap(), Json(rejection)).into_response());
             }
-            router.oneshot(Request::from_parts(asked, Body::from(body))).await
+            router.oneshot(Request::from_parts(parts, Body::from(body))).await
         }
     });
     Client::new(service, "default")

@@ -1,7 +1,5 @@
-//! What the Job controller's shell counts for `/metrics` (spec/jobs.md 5.2).
-//!
-//! In: plans, statuses before and after a write, changes of Pods. Out: observations. Never: a part in what is decided; a counter lost in a
-//! crash is lost.
+//! Derives the Job controller's metrics from plans, status writes and Pod changes
+//! (spec/jobs.md 5.2).
 
 use crate::metrics::{Action, Metrics};
 use k8s_openapi::api::{
@@ -12,26 +10,27 @@ use piecework_reconcile::{
     job::{
         Plan, Settings, Stage,
         conditions::{self, FAILED},
-        failure_policy::{Verdict, verdict},
+        failure_policy::{Verdict, evaluate},
         index_set::IndexSet,
-        managed, pods,
+        is_managed, pods,
     },
     ownership::{self, TRACKING_FINALIZER},
 };
 
+/// Returns the `completion_mode` label.
 pub fn completion_mode(job: &Job) -> &str {
     job.spec.as_ref().and_then(|spec| spec.completion_mode.as_deref()).unwrap_or("NonIndexed")
 }
 
-/// Whether syncs of this Job are counted: it is this controller's and not finished.
-pub fn counts(job: &Job, settings: &Settings) -> bool {
-    managed(job, settings) && !conditions::finished(job)
+/// Returns `true` if the Job is unfinished and managed by this controller.
+pub fn should_record_sync(job: &Job, settings: &Settings) -> bool {
+    is_managed(job, settings) && !conditions::is_finished(job)
 }
 
-/// `waiting`: for the caches to show earlier creations or deletions. Pods that go because the Job ends are not counted as deletions, as
-/// upstream.
+/// Returns the `action` label of a sync. `waiting` means that expectations are pending. As
+/// upstream, deleting the Pods of a finishing Job is not `PodsDeleted`.
 pub fn action(plan: &Plan, waiting: bool) -> Action {
-    let any = |wanted: fn(&Stage) -> bool| plan.stages.iter().any(wanted);
+    let any = |predicate: fn(&Stage) -> bool| plan.stages.iter().any(predicate);
     if any(|stage| matches!(stage, Stage::CreatePods(_))) {
         Action::PodsCreated
     } else if any(|stage| matches!(stage, Stage::DeletePods { uncounted: true, .. })) {
@@ -43,34 +42,35 @@ pub fn action(plan: &Plan, waiting: bool) -> Action {
     }
 }
 
-/// A status write that the API server took. `statuses`: before and after it.
-pub fn status_written(metrics: &Metrics, job: &Job, statuses: [Option<&JobStatus>; 2], terminal: bool) {
-    let nothing = JobStatus::default();
-    let [old, new] = statuses.map(|status| status.unwrap_or(&nothing));
+/// Records a successful status write. `statuses` holds the old and new status.
+pub fn record_status_write(metrics: &Metrics, job: &Job, statuses: [Option<&JobStatus>; 2], terminal: bool) {
+    let empty = JobStatus::default();
+    let [old, new] = statuses.map(|status| status.unwrap_or(&empty));
     let mode = completion_mode(job);
-    let rise = |old: Option<i32>, new: Option<i32>| u64::try_from(i64::from(new.unwrap_or(0)) - i64::from(old.unwrap_or(0))).unwrap_or(0);
-    metrics.pods_counted(mode, rise(old.succeeded, new.succeeded), rise(old.failed, new.failed));
+    let increase = |old: Option<i32>, new: Option<i32>| u64::try_from(i64::from(new.unwrap_or(0)) - i64::from(old.unwrap_or(0))).unwrap_or(0);
+    metrics.record_finished_pods(mode, increase(old.succeeded, new.succeeded), increase(old.failed, new.failed));
     if mode == "Indexed" {
-        let more = |old: &Option<String>, new: &Option<String>| indexes(new.as_deref()).saturating_sub(indexes(old.as_deref()));
+        let added = |old: &Option<String>, new: &Option<String>| count_indexes(new.as_deref()).saturating_sub(count_indexes(old.as_deref()));
         let per_index = job.spec.as_ref().is_some_and(|spec| spec.backoff_limit_per_index.is_some());
-        metrics.indexes_finished(
+        metrics.record_finished_indexes(
             per_index,
-            more(&old.completed_indexes, &new.completed_indexes),
-            more(&old.failed_indexes, &new.failed_indexes),
+            added(&old.completed_indexes, &new.completed_indexes),
+            added(&old.failed_indexes, &new.failed_indexes),
         );
     }
     if terminal {
-        let failure = conditions::holds(new, FAILED).map(|condition| condition.reason.as_deref().unwrap_or_default());
-        metrics.job_finished(mode, failure);
+        let failure = conditions::find_true(new, FAILED).map(|condition| condition.reason.as_deref().unwrap_or_default());
+        metrics.record_job_finished(mode, failure);
     }
 }
 
-/// How many indexes a text such as `1,3-5` names.
-fn indexes(text: Option<&str>) -> u64 {
+/// Counts the indexes in a string such as `1,3-5`.
+fn count_indexes(text: Option<&str>) -> u64 {
     u64::try_from(IndexSet::parse(text.unwrap_or_default(), i32::MAX).len()).unwrap_or(0)
 }
 
-/// Why Pods are created now, the `reason` label. `retried`: one takes over the count of a failure, which is not in the status yet.
+/// Returns the `reason` label for new Pods. `retried` means that a Pod inherits an index failure
+/// that is not in the status yet.
 pub fn creation_reason(job: &Job, status: Option<&JobStatus>, retried: bool) -> &'static str {
     let uncounted =
         status.and_then(|status| status.uncounted_terminated_pods.as_ref()?.failed.as_ref()).is_some_and(|uids| !uids.is_empty());
@@ -84,44 +84,44 @@ pub fn creation_reason(job: &Job, status: Option<&JobStatus>, retried: bool) -> 
     }
 }
 
-/// A change of a Pod of some Job in the cache.
-pub fn pod_changed(metrics: &Metrics, old: Option<&Pod>, new: Option<&Pod>) {
-    let (was, is) = (old.is_some_and(finished_and_tracked), new.is_some_and(finished_and_tracked));
-    if was != is {
-        metrics.finished_pod_tracked(is);
+/// Records when a finished Pod gains or loses tracking.
+pub fn record_pod_change(metrics: &Metrics, old: Option<&Pod>, new: Option<&Pod>) {
+    let (was_tracked, is_tracked) = (old.is_some_and(is_finished_and_tracked), new.is_some_and(is_finished_and_tracked));
+    if was_tracked != is_tracked {
+        metrics.record_pod_tracking(is_tracked);
     }
 }
 
-/// A failed Pod that was counted, which shows by its finalizer being gone; told once per Pod, if a rule of the Job's failure policy matches
-/// it.
-pub fn policy_applied(metrics: &Metrics, job: &Job, old: Option<&Pod>, new: Option<&Pod>) {
-    let counted = old.is_some_and(finished_and_tracked) && !new.is_some_and(finished_and_tracked);
+/// Records the failure policy rule that matches a failed Pod. This happens once, when its finalizer
+/// is removed.
+pub fn record_policy_match(metrics: &Metrics, job: &Job, old: Option<&Pod>, new: Option<&Pod>) {
+    let counted = old.is_some_and(is_finished_and_tracked) && !new.is_some_and(is_finished_and_tracked);
     let failed = old.filter(|pod| counted && pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Failed"));
     if let (Some(pod), Some(spec)) = (failed, &job.spec)
         && let Some(action) = rule_action(spec, pod)
     {
-        metrics.failure_handled_by_policy(action);
+        metrics.record_failure_policy_match(action);
     }
 }
 
 fn rule_action(spec: &JobSpec, pod: &Pod) -> Option<&'static str> {
     let mut policy = spec.pod_failure_policy.clone()?;
-    match verdict(spec, pod) {
+    match evaluate(spec, pod) {
         Verdict::FailJob(_) => Some("FailJob"),
         Verdict::FailIndex => Some("FailIndex"),
         Verdict::Ignore => Some("Ignore"),
         Verdict::Count => {
-            // Either a rule said so, or none matched: with Ignore in place of Count the two differ.
+            // `Count` is also the default. Swap it for `Ignore` to find out whether a rule matched.
             policy.rules.iter_mut().filter(|rule| rule.action == "Count").for_each(|rule| rule.action = "Ignore".into());
             let probe =
                 JobSpec { pod_failure_policy: Some(policy), backoff_limit_per_index: spec.backoff_limit_per_index, ..JobSpec::default() };
-            (verdict(&probe, pod) == Verdict::Ignore).then_some("Count")
+            (evaluate(&probe, pod) == Verdict::Ignore).then_some("Count")
         }
     }
 }
 
-fn finished_and_tracked(pod: &Pod) -> bool {
-    pods::has_ended(pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)
+fn is_finished_and_tracked(pod: &Pod) -> bool {
+    pods::has_terminated(pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)
 }
 
 #[cfg(test)]
@@ -129,7 +129,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use piecework_reconcile::job::Known;
+    use piecework_reconcile::job::TrackedState;
     use serde_json::{Value, json};
 
     fn job(spec: Value, status: Value) -> Job {
@@ -137,27 +137,27 @@ mod tests {
             .unwrap()
     }
 
-    /// The lines of the text without comments.
+    /// Returns the sorted metric lines, without comments.
     fn lines(metrics: &Metrics) -> Vec<String> {
         let mut lines: Vec<String> = metrics.text().lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect();
         lines.sort();
         lines
     }
 
-    fn spec(more: Value) -> Value {
+    fn spec(overrides: Value) -> Value {
         let mut spec = json!({"template": {}});
-        more.as_object().unwrap().iter().for_each(|(key, value)| spec[key] = value.clone());
+        overrides.as_object().unwrap().iter().for_each(|(key, value)| spec[key] = value.clone());
         spec
     }
 
     #[test]
-    fn a_status_write_is_counted_by_its_difference() {
+    fn records_status_differences() {
         let metrics = Metrics::default();
         let plain = spec(json!({}));
         let failed = json!([{"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}]);
         let write = |before: Value, after: Value, terminal| {
             let [before, after] = [before, after].map(|status| job(plain.clone(), status));
-            status_written(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], terminal)
+            record_status_write(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], terminal)
         };
         write(json!({}), json!({"succeeded": 2, "failed": 1}), false);
         write(json!({"succeeded": 2, "failed": 1}), json!({"succeeded": 2, "failed": 3}), false);
@@ -179,17 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn indexes_are_counted_from_their_texts() {
+    fn counts_finished_indexes() {
         for (text, count) in [("", 0), ("0", 1), ("1,3-5,7", 5), ("0-99999", 100_000), ("5-3", 0), ("x", 0)] {
-            assert_eq!(indexes(Some(text)), count, "{text}");
+            assert_eq!(count_indexes(Some(text)), count, "{text}");
         }
-        for (more, label) in [(json!({}), "global"), (json!({"backoffLimitPerIndex": 1}), "perIndex")] {
+        for (overrides, label) in [(json!({}), "global"), (json!({"backoffLimitPerIndex": 1}), "perIndex")] {
             let metrics = Metrics::default();
-            let mut spec = spec(more);
+            let mut spec = spec(overrides);
             spec["completionMode"] = json!("Indexed");
             let (before, after) = (json!({"completedIndexes": "0,2"}), json!({"completedIndexes": "0-3", "failedIndexes": "7"}));
             let [before, after] = [before, after].map(|status| job(spec.clone(), status));
-            status_written(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], false);
+            record_status_write(&metrics, &before, [before.status.as_ref(), after.status.as_ref()], false);
             let line = |status: &str, count: u64| {
                 format!("job_controller_job_finished_indexes_total{{backoffLimit=\"{label}\",status=\"{status}\"}} {count}")
             };
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_of_creations() {
+    fn labels_creation_reasons() {
         let replacing = |policy: &str| spec(json!({"podReplacementPolicy": policy}));
         let rows = [
             (spec(json!({})), json!({}), "new"),
@@ -216,26 +216,26 @@ mod tests {
     }
 
     #[test]
-    fn finished_pods_come_and_go() {
+    fn records_tracking_of_finished_pods() {
         let pod = |phase: &str, tracked: bool| -> Pod {
             let finalizers = if tracked { json!([TRACKING_FINALIZER]) } else { json!([]) };
             piecework_codec::from_value(json!({"metadata": {"finalizers": finalizers}, "status": {"phase": phase}})).unwrap()
         };
-        let (running, ended, counted) = (pod("Running", true), pod("Failed", true), pod("Failed", false));
+        let (running, finished, counted) = (pod("Running", true), pod("Failed", true), pod("Failed", false));
         // (before, after, event)
         let rows = [
             (None, Some(&running), None),
-            (Some(&running), Some(&ended), Some("add")),
-            (None, Some(&ended), Some("add")),
-            (Some(&ended), Some(&ended), None),
-            (Some(&ended), Some(&counted), Some("delete")),
-            (Some(&ended), None, Some("delete")),
+            (Some(&running), Some(&finished), Some("add")),
+            (None, Some(&finished), Some("add")),
+            (Some(&finished), Some(&finished), None),
+            (Some(&finished), Some(&counted), Some("delete")),
+            (Some(&finished), None, Some("delete")),
             (Some(&counted), None, None),
             (Some(&running), None, None),
         ];
         for (number, (old, new, event)) in rows.into_iter().enumerate() {
             let metrics = Metrics::default();
-            pod_changed(&metrics, old, new);
+            record_pod_change(&metrics, old, new);
             let line = event.map(|event| format!("job_controller_terminated_pods_tracking_finalizer_total{{event=\"{event}\"}} 1"));
             assert_eq!(lines(&metrics), line.into_iter().collect::<Vec<_>>(), "row {number}");
         }
@@ -261,20 +261,20 @@ mod tests {
             (with_policy, 5, None),
             (json!({}), 1, None),
         ];
-        for (more, code, action) in rows {
-            let (metrics, job) = (Metrics::default(), job(spec(more), json!({})));
+        for (overrides, code, action) in rows {
+            let (metrics, job) = (Metrics::default(), job(spec(overrides), json!({})));
             let (tracked, counted) = (pod(code, json!([TRACKING_FINALIZER])), pod(code, json!([])));
-            policy_applied(&metrics, &job, None, Some(&tracked));
-            policy_applied(&metrics, &job, Some(&tracked), Some(&tracked));
-            policy_applied(&metrics, &job, Some(&tracked), Some(&counted));
-            policy_applied(&metrics, &job, Some(&counted), None);
+            record_policy_match(&metrics, &job, None, Some(&tracked));
+            record_policy_match(&metrics, &job, Some(&tracked), Some(&tracked));
+            record_policy_match(&metrics, &job, Some(&tracked), Some(&counted));
+            record_policy_match(&metrics, &job, Some(&counted), None);
             let line = |action| format!("job_controller_pod_failures_handled_by_failure_policy_total{{action=\"{action}\"}} 1");
             assert_eq!(lines(&metrics), action.map(line).into_iter().collect::<Vec<_>>(), "{code}");
         }
     }
 
     #[test]
-    fn what_a_sync_did() {
+    fn classifies_syncs() {
         let pod = || Pod::default();
         let rows = [
             (vec![], false, Action::Tracking),
@@ -288,14 +288,14 @@ mod tests {
             assert_eq!(action(&Plan { stages, ..Plan::default() }, waiting), expected);
         }
         let unfinished = job(spec(json!({})), json!({}));
-        // (version of the last own write, UID of the Job finished last, counted as a stale sync)
-        for (written, finished, expected) in
+        // (last written version, UID of the last finished Job, is stale)
+        for (written_revision, finished, expected) in
             [(None, None, false), (Some(7), None, false), (Some(8), None, true), (None, Some("u"), true), (None, Some("v"), false)]
         {
-            let known = Known { written, finished: finished.map(str::to_owned), ..Known::default() };
-            assert_eq!(known.is_behind(&unfinished), expected, "{written:?} {finished:?}");
+            let state = TrackedState { written_revision, finished: finished.map(str::to_owned), ..TrackedState::default() };
+            assert_eq!(state.is_cache_stale(&unfinished), expected, "{written_revision:?} {finished:?}");
         }
-        assert!(counts(&unfinished, &Settings::default()));
-        assert!(!counts(&job(spec(json!({"managedBy": "example.com/other"})), json!({})), &Settings::default()));
+        assert!(should_record_sync(&unfinished, &Settings::default()));
+        assert!(!should_record_sync(&job(spec(json!({"managedBy": "example.com/other"})), json!({})), &Settings::default()));
     }
 }

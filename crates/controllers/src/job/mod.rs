@@ -1,9 +1,14 @@
-//! The Job controller's shell: what wakes a Job, its workers, what is remembered (spec/jobs.md 4.1, 4.2, 4.12).
+//! The Job controller (spec/jobs.md 4.1, 4.2, 4.12).
 //!
-//! In: changes of Jobs and Pods. Out: syncs: snapshot, `reconcile`, apply. Never: decides anything itself.
-//! Difference to upstream: Pod events are not held back for a second; they coalesce in the queue while a sync of the same Job runs. Only
-//! creations that a quota refused are, and for a fifth of it the counting of successes that follow each other quickly, and a first status
-//! in a crowd. Jobs of very many Pods rest between their syncs (`pacing`).
+//! Each sync takes a snapshot of a Job and its Pods, calls `piecework_reconcile::job` and applies
+//! the plan.
+//!
+//! Unlike upstream, Pod events are not delayed by a second, but coalesce in the queue while the Job
+//! syncs. Only the following is delayed:
+//!
+//! - Pod creation after a quota rejection.
+//! - Counting rapid successes, and the first status under load, by 200 ms.
+//! - Syncs of Jobs with very many Pods (see `pacing`).
 
 mod adoption;
 mod applier;
@@ -22,7 +27,7 @@ use crate::{
     informers::{BY_JOB, Informers},
     limits,
     metrics::Metrics,
-    worker::{Again, RETRY, work},
+    worker::{Requeue, RETRY, run_worker},
 };
 use adoption::{BY_SCOPE, UNCONTROLLED_TRACKED};
 use applier::{Applier, ApplyError};
@@ -35,14 +40,14 @@ use piecework_client::{
     recorder::Recorder,
     workqueue::{Flow, Workqueue},
 };
-use piecework_fairness::name;
+use piecework_fairness::flow_id;
 use piecework_reconcile::{
-    job::{OWN_MANAGER, Settings, conditions, memory::facts, reconcile},
+    job::{BUILTIN_MANAGER, Settings, conditions, memory::observations, reconcile},
     label_selector,
     ownership::{self, TRACKING_FINALIZER},
 };
-use quota_waiters::Refused;
-use state::Memory;
+use quota_waiters::QuotaWaiters;
+use state::JobStates;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -52,129 +57,131 @@ pub const COMPONENT: &str = "job-controller";
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
     let cap = SignedDuration::try_from(options.job_backoff_cap).unwrap_or(SignedDuration::MAX);
     let (managed_by, unmanaged) = match &options.scope {
-        Scope::Everything | Scope::Workloads => (OWN_MANAGER.to_owned(), true),
+        Scope::Everything | Scope::Workloads => (BUILTIN_MANAGER.to_owned(), true),
         Scope::ManagedBy(name) => (name.clone(), false),
     };
     let settings = Settings { backoff_cap: cap, managed_by, unmanaged, ..Settings::default() };
-    let memory = Memory::new(settings.clone());
+    let states = JobStates::new(settings.clone());
     let cached = informers.jobs.cache.clone();
     let queue = Workqueue::fair(RETRY, move |key: &String| cached.get(key).map(|job| flow(&job)).unwrap_or_default());
     let orphan_queue: Workqueue<String> = Workqueue::new(RETRY);
-    // In this order: Jobs that are looked at again find that they still wait for their new Pods.
-    tasks.after_jumps({
-        let (memory, clock) = (memory.clone(), clock.clone());
-        move || memory.wait_anew(clock.now())
+    // Reset the expectation timers first, so that requeued Jobs still wait for their new Pods.
+    tasks.on_clock_jump({
+        let (states, clock) = (states.clone(), clock.clone());
+        move || states.reset_timers(clock.now())
     });
-    tasks.follow_clock(&queue);
+    tasks.requeue_on_clock_jump(&queue);
     let (jobs, pods) = (informers.jobs.cache.clone(), informers.pods.cache.clone());
     let metrics = options.metrics.clone();
-    let refused = Refused::new(&queue);
+    let quota_waiters = QuotaWaiters::new(&queue);
     adoption::add_indexes(informers);
-    watch_jobs(informers, &queue, &orphan_queue, &memory, &refused, &metrics);
-    watch_pods(informers, &queue, &orphan_queue, &memory, clock, &metrics);
+    watch_jobs(informers, &queue, &orphan_queue, &states, &quota_waiters, &metrics);
+    watch_pods(informers, &queue, &orphan_queue, &states, clock, &metrics);
     service_accounts::watch(informers, &queue);
-    refused.watch(informers, &options.scope);
+    quota_waiters.watch(informers, &options.scope);
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
-    let controller = Arc::new(Controller {
+    let controller = Arc::new(JobController {
         jobs: jobs.clone(),
         pods: pods.clone(),
-        memory: memory.clone(),
+        states: states.clone(),
         clock: clock.clone(),
-        applier: Applier::new(client.clone(), recorder, pods.clone(), memory, clock.clone(), metrics.clone()),
+        applier: Applier::new(client.clone(), recorder, pods.clone(), states, clock.clone(), metrics.clone()),
         metrics,
-        refused,
+        quota_waiters,
         queue: queue.clone(),
     });
     for _ in 0..options.job_workers.max(1) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
             controller.synced().await;
-            work(queue, "job", |key| controller.sync(key)).await;
+            run_worker(queue, "job", |key| controller.sync(key)).await;
         });
     }
-    let orphans = Arc::new(orphans::Orphans { client: client.clone(), jobs, pods, settings });
+    let orphans = Arc::new(orphans::OrphanController { client: client.clone(), jobs, pods, settings });
     for _ in 0..limits::ORPHAN_WORKERS {
         let (orphans, orphan_queue) = (orphans.clone(), orphan_queue.clone());
         tasks.spawn(async move {
             orphans.synced().await;
-            work(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
+            run_worker(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
         });
     }
 }
 
-/// Those who create Jobs faster than they are worked on keep only their own waiting: namespaces take turns, and within each
-/// the priority classes.
+/// Queues Jobs fairly by namespace and then by priority class, so that a burst delays only its own
+/// flow.
 fn flow(job: &Job) -> Flow {
     let class = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref()?.priority_class_name.as_deref());
-    [name(&job.metadata.namespace), name(class)]
+    [flow_id(&job.metadata.namespace), flow_id(class)]
 }
 
-struct Controller {
+struct JobController {
     jobs: Cache<Job>,
     pods: Cache<Pod>,
-    memory: Memory,
+    states: JobStates,
     clock: Arc<dyn Clock>,
     applier: Applier,
     metrics: Arc<Metrics>,
-    refused: Refused,
+    quota_waiters: QuotaWaiters,
     queue: Workqueue<String>,
 }
 
-impl Controller {
+impl JobController {
     async fn synced(&self) {
         self.jobs.synced().await;
         self.pods.synced().await;
     }
 
-    async fn sync(&self, key: String) -> Result<Again, ApplyError> {
+    async fn sync(&self, key: String) -> Result<Requeue, ApplyError> {
         let Some(job) = self.jobs.get(&key) else {
-            self.refused.leave(&key);
-            // Its deadline may be months away.
+            self.quota_waiters.leave(&key);
+            // Drop the timer, which may be months away.
             self.queue.cancel_delay(&key);
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         };
-        // What is known is read before the Pods: a fact learnt in between only makes this sync wait for the next event.
-        let mut known = self.memory.of(ownership::uid(&job.metadata));
-        // Whoever forgets a Job does so after the cache shows that it is gone: if that came in between, nobody would do it again.
+        // Read the state before the Pods. A concurrent update then only makes this sync wait for
+        // the next event.
+        let mut state = self.states.get_or_insert(ownership::uid(&job.metadata));
+        // If the Job was deleted in between, the read above recreated its state, which would leak.
         if self.jobs.get(&key).is_none_or(|now| now.metadata.uid != job.metadata.uid) {
-            self.memory.forget(ownership::uid(&job.metadata));
-            return Ok(Again::No);
+            self.states.forget(ownership::uid(&job.metadata));
+            return Ok(Requeue::No);
         }
         let pods = self.pods.by_indexes([(BY_JOB, ownership::uid(&job.metadata)), (BY_SCOPE, &adoption::scope(&job))]);
-        let (now, began) = (self.clock.now(), Instant::now());
-        let held_back = self.refused.begin(&key);
-        known.no_room_until = held_back.map(|rest| now.saturating_add(rest).unwrap_or(Timestamp::MAX));
-        known.is_crowded = self.queue.in_progress() >= limits::CROWD_OF_JOBS;
-        let plan = reconcile(&job, &pods, &known, now);
-        let counts = instrumentation::counts(&job, &known.settings);
-        if counts && known.is_behind(&job) {
-            self.metrics.stale_sync_skipped();
+        let (now, start) = (self.clock.now(), Instant::now());
+        let quota_delay = self.quota_waiters.begin(&key);
+        state.quota_blocked_until = quota_delay.map(|remaining| now.saturating_add(remaining).unwrap_or(Timestamp::MAX));
+        state.is_under_load = self.queue.in_progress() >= limits::HIGH_LOAD_JOBS;
+        let plan = reconcile(&job, &pods, &state, now);
+        let record_metrics = instrumentation::should_record_sync(&job, &state.settings);
+        if record_metrics && state.is_cache_stale(&job) {
+            self.metrics.record_stale_sync();
         }
-        let action = instrumentation::action(&plan, known.waits_until(&job, now).is_some());
-        let (again, least_duration) = (Again::at(plan.requeue_at, now), pacing::least_duration(pods.len()));
+        let action = instrumentation::action(&plan, state.postponed_until(&job, now).is_some());
+        let (requeue, min_duration) = (Requeue::at(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
         drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
-        if let Err(ApplyError::NoRoom { lacks, got_some }) = &outcome {
-            self.refused.join(&key, lacks, *got_some);
-        } else if held_back.is_none() {
-            self.refused.leave(&key);
+        if let Err(ApplyError::QuotaExceeded { shortage, made_progress }) = &outcome {
+            self.quota_waiters.join(&key, shortage, *made_progress);
+        } else if quota_delay.is_none() {
+            self.quota_waiters.leave(&key);
         }
         if matches!(outcome, Err(ApplyError::NamespaceTerminating)) {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         }
-        if counts {
-            self.metrics.job_synced(instrumentation::completion_mode(&job), outcome.is_ok(), action, began.elapsed());
+        if record_metrics {
+            self.metrics.record_job_sync(instrumentation::completion_mode(&job), outcome.is_ok(), action, start.elapsed());
         }
-        if let Some(least_duration) = least_duration {
-            tokio::time::sleep_until(began + least_duration).await;
+        if let Some(min_duration) = min_duration {
+            tokio::time::sleep_until(start + min_duration).await;
         }
-        match (outcome, again) {
-            (Ok(()), again) => Ok(again),
-            // At once, but without new Pods: the status tells of those that there are, and the Job knows how long it waits.
-            (Err(ApplyError::NoRoom { .. }), _) => Ok(Again::After(Duration::ZERO)),
-            (Err(error), again) => {
-                // The next try may come later than the Job's deadline.
-                if let Again::After(delay) = again
+        match (outcome, requeue) {
+            (Ok(()), requeue) => Ok(requeue),
+            // Sync again immediately, without creating Pods, to update the status and schedule the
+            // retry.
+            (Err(ApplyError::QuotaExceeded { .. }), _) => Ok(Requeue::After(Duration::ZERO)),
+            (Err(error), requeue) => {
+                // The retry backoff may be longer than the time to the Job's deadline.
+                if let Requeue::After(delay) = requeue
                     && !delay.is_zero()
                 {
                     self.queue.add_after(key, delay);
@@ -189,34 +196,34 @@ fn watch_jobs(
     informers: &mut Informers,
     queue: &Workqueue<String>,
     orphan_queue: &Workqueue<String>,
-    memory: &Memory,
-    refused: &Refused,
+    states: &JobStates,
+    quota_waiters: &QuotaWaiters,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, memory, metrics) = (queue.clone(), orphan_queue.clone(), memory.clone(), metrics.clone());
-    let refused = refused.clone();
+    let (queue, orphan_queue, states, metrics) = (queue.clone(), orphan_queue.clone(), states.clone(), metrics.clone());
+    let quota_waiters = quota_waiters.clone();
     let pods = informers.pods.cache.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         let job = delta.object();
         let uid = ownership::uid(&job.metadata);
-        let gone = matches!(delta, Delta::Deleted(_));
+        let is_deleted = matches!(delta, Delta::Deleted(_));
         if let Delta::Added(job) = delta
-            && let Some(manager) = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).filter(|manager| *manager != OWN_MANAGER)
+            && let Some(manager) = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).filter(|manager| *manager != BUILTIN_MANAGER)
         {
-            metrics.external_job_seen(manager);
+            metrics.record_external_job(manager);
         }
-        if gone {
-            memory.forget(uid);
-            // Another one of its name may be there before anybody looks.
-            refused.leave(&object_key(&job.metadata));
+        if is_deleted {
+            states.forget(uid);
+            // The name may be reused before the next sync.
+            quota_waiters.leave(&object_key(&job.metadata));
         }
         if let Delta::Updated { old, new } = delta
             && old.metadata.generation != new.metadata.generation
         {
-            refused.retry(&object_key(&new.metadata));
+            quota_waiters.retry(&object_key(&new.metadata));
         }
-        if gone || conditions::finished(job) {
-            // Also those without a controller reference, which it might have adopted.
+        if is_deleted || conditions::is_finished(job) {
+            // Include Pods without a controller, which this Job might have adopted.
             let uncontrolled = pods.by_index(UNCONTROLLED_TRACKED, job.metadata.namespace.as_deref().unwrap_or_default());
             for pod in pods.by_index(BY_JOB, uid).into_iter().chain(uncontrolled) {
                 if ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
@@ -232,27 +239,27 @@ fn watch_pods(
     informers: &mut Informers,
     queue: &Workqueue<String>,
     orphan_queue: &Workqueue<String>,
-    memory: &Memory,
+    states: &JobStates,
     clock: &Arc<dyn Clock>,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, memory, clock) = (queue.clone(), orphan_queue.clone(), memory.clone(), clock.clone());
+    let (queue, orphan_queue, states, clock) = (queue.clone(), orphan_queue.clone(), states.clone(), clock.clone());
     let metrics = metrics.clone();
     let jobs = informers.jobs.cache.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-        let (old, new) = delta.sides();
+        let (old, new) = delta.old_and_new();
         let now = clock.now();
         let mut owners: Vec<_> = [old, new].into_iter().flatten().filter_map(|pod| ownership::controller(&pod.metadata)).collect();
         owners.dedup();
         if owners.iter().any(|owner| owner.kind == "Job") {
-            instrumentation::pod_changed(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
+            instrumentation::record_pod_change(&metrics, old.map(Arc::as_ref), new.map(Arc::as_ref));
         }
         for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
-            memory.learn_all(&owner.uid, facts(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
+            states.record_all(&owner.uid, observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now));
             let namespace = delta.object().metadata.namespace.as_deref().unwrap_or_default();
             let key = format!("{namespace}/{}", owner.name);
             if let Some(job) = jobs.get(&key).filter(|job| ownership::uid(&job.metadata) == owner.uid) {
-                instrumentation::policy_applied(&metrics, &job, old.map(Arc::as_ref), new.map(Arc::as_ref));
+                instrumentation::record_policy_match(&metrics, &job, old.map(Arc::as_ref), new.map(Arc::as_ref));
                 queue.add(key);
             }
         }
@@ -269,9 +276,9 @@ fn watch_pods(
     });
 }
 
-/// Whether the cache shows the Job that is to count this Pod; if not, the orphan worker takes a closer look.
+/// Returns `true` if the Pod's Job is cached and unfinished. Other Pods go to the orphan worker.
 fn has_live_job(jobs: &Cache<Job>, pod: &Pod) -> bool {
     let Some(owner) = ownership::controller(&pod.metadata) else { return false };
     let key = format!("{}/{}", pod.metadata.namespace.as_deref().unwrap_or_default(), owner.name);
-    jobs.get(&key).is_some_and(|job| ownership::uid(&job.metadata) == owner.uid && !conditions::finished(&job))
+    jobs.get(&key).is_some_and(|job| ownership::uid(&job.metadata) == owner.uid && !conditions::is_finished(&job))
 }

@@ -1,9 +1,7 @@
-//! Frees Pods that keep the tracking finalizer although no Job counts them (spec/jobs.md 4.12).
-//!
-//! In: keys of Pods. Out: finalizers removed. Never: trusts the cache that a Job is gone; it asks the API server.
+//! Removes the tracking finalizer from Pods that no Job will count (spec/jobs.md 4.12).
 
 use super::adoption;
-use crate::{worker::Again, writes};
+use crate::{worker::Requeue, writes};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
 use piecework_client::Api;
@@ -14,39 +12,46 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef, TRACKING_FINALIZER},
 };
 
-pub struct Orphans {
+/// Syncs tracked Pods whose Job is missing or finished.
+pub struct OrphanController {
     pub client: Client,
     pub jobs: Cache<Job>,
     pub pods: Cache<Pod>,
     pub settings: Settings,
 }
 
-impl Orphans {
+impl OrphanController {
+    /// Waits until the Job and Pod caches are synced.
     pub async fn synced(&self) {
         self.jobs.synced().await;
         self.pods.synced().await;
     }
 
-    pub async fn sync(&self, key: String) -> Result<Again, kube::Error> {
+    /// Removes the Pod's finalizer if the API server confirms that no Job needs it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Job lookup or the patch fails.
+    pub async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
         let Some(pod) = self.pods.get(&key).filter(|pod| ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)) else {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         };
-        // Its Job may only have been listed after it.
+        // The Job may have reached the cache after the Pod.
         if super::has_live_job(&self.jobs, &pod) {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let job = match ownership::controller(&pod.metadata) {
             Some(owner) if owner.kind == "Job" => find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?,
             _ => None,
         };
-        let others = adoption::candidates(&self.jobs, &pod);
-        if orphan::strip(&pod, job.as_ref(), others.iter().map(AsRef::as_ref), &self.settings) {
+        let candidates = adoption::candidates(&self.jobs, &pod);
+        if orphan::should_remove_finalizer(&pod, job.as_ref(), candidates.iter().map(AsRef::as_ref), &self.settings) {
             let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-            // One that stays may be adopted meanwhile, and then the finalizer is its new Job's.
-            let unchanged = pod.metadata.deletion_timestamp.is_none();
-            writes::remove_finalizer(&pods, &ObjectRef::of(&pod.metadata), TRACKING_FINALIZER, unchanged).await?;
+            // A live Pod may be adopted concurrently, and its new Job would need the finalizer.
+            let if_unchanged = pod.metadata.deletion_timestamp.is_none();
+            writes::remove_finalizer(&pods, &ObjectRef::from_meta(&pod.metadata), TRACKING_FINALIZER, if_unchanged).await?;
         }
-        Ok(Again::No)
+        Ok(Requeue::No)
     }
 }

@@ -1,13 +1,12 @@
-//! Jobs whose Pods a quota refused stand in line: room wakes the one that waits longest (the Jobs page: creation may fail for lack of
-//! quota), and nothing else makes them ask again before their delay ends.
+//! A wait list for Jobs whose Pods were rejected by a ResourceQuota.
 //!
-//! In: refusals, changes of quotas. Out: keys of Jobs to look at, and for how long a Job is to create nothing. Never: the only way back
-//! (the delay ends in any case); all Jobs woken for room that does for one.
+//! Freed quota wakes only the longest-waiting Job, which wakes the next one if it succeeds. Each
+//! Job also retries after a backoff, so a missed wakeup only causes a delay.
 
 use crate::{Scope, informers::Informers, limits::RETRY_CAP, quota, worker::RETRY};
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use piecework_client::{informer::Delta, workqueue::Workqueue};
-use piecework_reconcile::job::pods::has_ended;
+use piecework_reconcile::job::pods::has_terminated;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -15,124 +14,126 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A Job that was refused.
+/// A Job that is waiting for quota.
 #[derive(Debug)]
-struct Waiting {
-    /// The smallest waits longest.
-    place: u64,
-    /// Its namespace, "/", and what there was no room for, in the server's words. Jobs that lack the same can take turns; room for one that
-    /// lacks little need not do for one that lacks much.
-    lacks: String,
-    /// In a row, since it was woken or got a Pod.
-    refusals: u32,
-    /// None: it may try now.
-    until: Option<Instant>,
+struct Waiter {
+    /// Lower positions have waited longer.
+    position: u64,
+    /// The group key: `namespace/` followed by the quota and request from the server's message.
+    /// Groups are woken separately, because quota that fits a small request may not fit a large
+    /// one.
+    shortage: String,
+    /// Consecutive rejections since the Job was woken or created a Pod.
+    rejections: u32,
+    /// `None` if the Job may retry now.
+    retry_at: Option<Instant>,
 }
 
-/// The Jobs of one namespace that lack the same.
+/// The waiters in one namespace with the same shortage.
 #[derive(Debug, Default)]
-struct Alike {
-    /// Keys of those that may not try yet, by their places.
+struct WaitGroup {
+    /// Keys of the Jobs that may not retry yet, by position.
     asleep: BTreeMap<u64, String>,
-    /// How many may try now.
+    /// The number of Jobs that may retry now.
     awake: usize,
 }
 
-/// Pure: who is woken, and who waits for how long. Keys are "namespace/name". No call looks at all that wait: they may be thousands.
+/// The wait list's state, without I/O. Keys are `namespace/name`. There can be thousands of
+/// waiters, so no operation scans them all.
 #[derive(Debug, Default)]
-struct Line {
-    waiting: BTreeMap<String, Waiting>,
-    /// The same Jobs by "namespace/what they lack". Only `put` and `take` change these two.
-    alike: BTreeMap<String, Alike>,
-    /// Jobs whose sync may create Pods now, and whether room has appeared since it began.
-    trying: BTreeMap<String, bool>,
-    places: u64,
+struct WaitList {
+    waiters: BTreeMap<String, Waiter>,
+    /// The waiters grouped by shortage. Only `put` and `take` modify this and `waiters`.
+    groups: BTreeMap<String, WaitGroup>,
+    /// Jobs whose running sync may create Pods, and whether quota was freed since it started.
+    syncing: BTreeMap<String, bool>,
+    next_position: u64,
 }
 
-impl Line {
-    /// A sync of the Job begins. Out: for how long it is still to create nothing.
+impl WaitList {
+    /// Starts a sync. Returns the remaining delay if the Job may not create Pods yet.
     fn begin(&mut self, key: &str, now: Instant) -> Option<Duration> {
-        let until = self.waiting.get(key).and_then(|waiting| waiting.until);
-        if let Some(until) = until.filter(|until| *until > now) {
-            return Some(until - now);
+        let retry_at = self.waiters.get(key).and_then(|waiter| waiter.retry_at);
+        if let Some(retry_at) = retry_at.filter(|retry_at| *retry_at > now) {
+            return Some(retry_at - now);
         }
-        if let Some(waiting) = self.take(key) {
-            self.put(key, Waiting { until: None, ..waiting });
+        if let Some(waiter) = self.take(key) {
+            self.put(key, Waiter { retry_at: None, ..waiter });
         }
-        self.trying.insert(key.to_owned(), false);
+        self.syncing.insert(key.to_owned(), false);
         None
     }
 
-    /// It was refused, perhaps after it had got some Pods. Out: whom to wake.
-    fn join(&mut self, key: &str, lacks: &str, got_some: bool, now: Instant) -> Vec<String> {
-        // Whoever got something goes to the end of the line.
-        let before = self.take(key).filter(|_| !got_some);
-        let (place, refusals) = before.map_or((self.places, 0), |before| (before.place, before.refusals));
-        self.places += 1;
-        // The more wait, the less often each tries: the first that gets through wakes the next.
-        let others: usize = within(&mut self.alike, namespace(key)).map(|alike| alike.asleep.len() + alike.awake).sum();
-        let delay = RETRY.delay(refusals).saturating_mul(u32::try_from(others + 1).unwrap_or(u32::MAX)).min(RETRY_CAP);
-        let lacks = format!("{}/{lacks}", namespace(key));
-        // One try is enough to know for all that lack the same.
-        let is_tried = self.alike.get(&lacks).is_some_and(|alike| alike.awake > 0);
-        self.put(key, Waiting { place, lacks, refusals: refusals.saturating_add(1), until: Some(now + delay) });
-        let may_be_older_than_room = self.trying.remove(key) == Some(true);
-        if !may_be_older_than_room || is_tried {
+    /// Records a rejection and returns the Jobs to wake.
+    fn join(&mut self, key: &str, shortage: &str, made_progress: bool, now: Instant) -> Vec<String> {
+        // A Job that created some Pods moves to the back.
+        let previous = self.take(key).filter(|_| !made_progress);
+        let (position, rejections) = previous.map_or((self.next_position, 0), |previous| (previous.position, previous.rejections));
+        self.next_position += 1;
+        // Back off longer with more waiters, since the first success wakes the next Job anyway.
+        let others: usize = in_namespace(&mut self.groups, namespace(key)).map(|group| group.asleep.len() + group.awake).sum();
+        let delay = RETRY.delay(rejections).saturating_mul(u32::try_from(others + 1).unwrap_or(u32::MAX)).min(RETRY_CAP);
+        let shortage = format!("{}/{shortage}", namespace(key));
+        // One retry per group is enough.
+        let group_is_retrying = self.groups.get(&shortage).is_some_and(|group| group.awake > 0);
+        self.put(key, Waiter { position, shortage, rejections: rejections.saturating_add(1), retry_at: Some(now + delay) });
+        let freed_during_sync = self.syncing.remove(key) == Some(true);
+        if !freed_during_sync || group_is_retrying {
             return Vec::new();
         }
         self.retry(key);
         vec![key.to_owned()]
     }
 
-    /// The Job has its Pods, wants none, or is gone. Out: whom to wake: if it was to try, the next one is.
+    /// Removes a Job that no longer needs quota. If it was awake, returns the next Jobs to wake.
     fn leave(&mut self, key: &str) -> Vec<String> {
-        self.trying.remove(key);
-        let tried = self.take(key).is_some_and(|waiting| waiting.until.is_none());
-        if tried { self.wake(namespace(key)) } else { Vec::new() }
+        self.syncing.remove(key);
+        let was_awake = self.take(key).is_some_and(|waiter| waiter.retry_at.is_none());
+        if was_awake { self.wake(namespace(key)) } else { Vec::new() }
     }
 
-    /// There may be room in the namespace. Out: whom to wake.
-    fn room(&mut self, namespace: &str) -> Vec<String> {
-        // Those that try now may be refused for the time before.
-        within(&mut self.trying, namespace).for_each(|room| *room = true);
+    /// Records that quota may be available and returns the Jobs to wake.
+    fn quota_freed(&mut self, namespace: &str) -> Vec<String> {
+        // Running syncs may still report a rejection from before this change.
+        in_namespace(&mut self.syncing, namespace).for_each(|quota_freed| *quota_freed = true);
         self.wake(namespace)
     }
 
-    /// Of those that lack the same, the one that waits longest.
+    /// Wakes the longest-waiting Job of each group.
     fn wake(&mut self, namespace: &str) -> Vec<String> {
-        let woken: Vec<String> = within(&mut self.alike, namespace).filter_map(|alike| alike.asleep.values().next().cloned()).collect();
+        let woken: Vec<String> = in_namespace(&mut self.groups, namespace).filter_map(|group| group.asleep.values().next().cloned()).collect();
         woken.iter().for_each(|key| self.retry(key));
         woken
     }
 
-    /// The Job may try when it is synced next.
+    /// Allows the Job to create Pods in its next sync.
     fn retry(&mut self, key: &str) {
-        if let Some(waiting) = self.take(key) {
-            self.put(key, Waiting { until: None, refusals: 0, ..waiting });
+        if let Some(waiter) = self.take(key) {
+            self.put(key, Waiter { retry_at: None, rejections: 0, ..waiter });
         }
     }
 
-    /// The Job is not in the line.
-    fn put(&mut self, key: &str, waiting: Waiting) {
-        let alike = self.alike.entry(waiting.lacks.clone()).or_default();
-        if waiting.until.is_some() {
-            alike.asleep.insert(waiting.place, key.to_owned());
+    /// Inserts a Job, which must not be in the list.
+    fn put(&mut self, key: &str, waiter: Waiter) {
+        let group = self.groups.entry(waiter.shortage.clone()).or_default();
+        if waiter.retry_at.is_some() {
+            group.asleep.insert(waiter.position, key.to_owned());
         } else {
-            alike.awake += 1;
+            group.awake += 1;
         }
-        self.waiting.insert(key.to_owned(), waiting);
+        self.waiters.insert(key.to_owned(), waiter);
     }
 
-    fn take(&mut self, key: &str) -> Option<Waiting> {
-        let waiting = self.waiting.remove(key)?;
-        let alike = self.alike.get_mut(&waiting.lacks).expect("`put` has counted it");
-        if alike.asleep.remove(&waiting.place).is_none() {
-            alike.awake -= 1;
+    fn take(&mut self, key: &str) -> Option<Waiter> {
+        let waiter = self.waiters.remove(key)?;
+        let group = self.groups.get_mut(&waiter.shortage).expect("every waiter has a group");
+        if group.asleep.remove(&waiter.position).is_none() {
+            group.awake -= 1;
         }
-        if alike.asleep.is_empty() && alike.awake == 0 {
-            self.alike.remove(&waiting.lacks);
+        if group.asleep.is_empty() && group.awake == 0 {
+            self.groups.remove(&waiter.shortage);
         }
-        Some(waiting)
+        Some(waiter)
     }
 }
 
@@ -140,85 +141,91 @@ fn namespace(key: &str) -> &str {
     key.split_once('/').map_or("", |(namespace, _)| namespace)
 }
 
-/// What is known of one namespace.
-fn within<'a, T>(all: &'a mut BTreeMap<String, T>, namespace: &str) -> impl Iterator<Item = &'a mut T> + use<'a, T> {
+/// Iterates over the values whose keys are in `namespace`.
+fn in_namespace<'a, T>(map: &'a mut BTreeMap<String, T>, namespace: &str) -> impl Iterator<Item = &'a mut T> + use<'a, T> {
     let prefix = format!("{namespace}/");
-    all.range_mut(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, value)| value)
+    map.range_mut(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, value)| value)
 }
 
-/// The line and the queue of the Jobs that it wakes; clones share both.
+/// A shared handle to the wait list that enqueues the Jobs it wakes.
 #[derive(Clone)]
-pub struct Refused {
-    line: Arc<Mutex<Line>>,
+pub struct QuotaWaiters {
+    wait_list: Arc<Mutex<WaitList>>,
     queue: Workqueue<String>,
 }
 
-impl Refused {
+impl QuotaWaiters {
+    /// Creates an empty wait list for the Job work queue.
     pub fn new(queue: &Workqueue<String>) -> Self {
-        Refused { line: Arc::default(), queue: queue.clone() }
+        QuotaWaiters { wait_list: Arc::default(), queue: queue.clone() }
     }
 
-    fn line(&self) -> MutexGuard<'_, Line> {
-        self.line.lock().unwrap_or_else(PoisonError::into_inner)
+    fn wait_list(&self) -> MutexGuard<'_, WaitList> {
+        self.wait_list.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn wake(&self, jobs: Vec<String>) {
         jobs.into_iter().for_each(|key| self.queue.add(key));
     }
 
+    /// Starts a sync. Returns the remaining delay if the Job may not create Pods yet.
     pub fn begin(&self, key: &str) -> Option<Duration> {
-        self.line().begin(key, Instant::now())
+        self.wait_list().begin(key, Instant::now())
     }
 
-    pub fn join(&self, key: &str, lacks: &str, got_some: bool) {
-        let woken = self.line().join(key, lacks, got_some, Instant::now());
+    /// Records a quota rejection. `shortage` comes from [`parse_shortage`].
+    pub fn join(&self, key: &str, shortage: &str, made_progress: bool) {
+        let woken = self.wait_list().join(key, shortage, made_progress, Instant::now());
         self.wake(woken);
     }
 
+    /// Removes a Job that no longer needs quota.
     pub fn leave(&self, key: &str) {
-        let woken = self.line().leave(key);
+        let woken = self.wait_list().leave(key);
         self.wake(woken);
     }
 
-    /// The Job was changed: it may ask for less now.
+    /// Clears the delay of a Job whose spec changed, since it may now request less.
     pub fn retry(&self, key: &str) {
-        self.line().retry(key);
+        self.wait_list().retry(key);
     }
 
-    /// Out: whether anybody was woken.
-    fn room(&self, namespace: Option<&str>) -> bool {
-        let woken = self.line().room(namespace.unwrap_or_default());
+    /// Returns `true` if any Job was woken.
+    fn quota_freed(&self, namespace: Option<&str>) -> bool {
+        let woken = self.wait_list().quota_freed(namespace.unwrap_or_default());
         let any = !woken.is_empty();
         self.wake(woken);
         any
     }
 
+    /// Registers the handlers that detect freed quota.
     pub fn watch(&self, informers: &mut Informers, scope: &Scope) {
-        let refused = self.clone();
+        let waiters = self.clone();
         if *scope == Scope::Everything {
             informers.quotas.informer.add_handler(move |delta: &Delta<ResourceQuota>| {
-                if quota::has_more_room(delta) {
-                    // A raised limit has room for many; who was woken once is not again, so this ends.
-                    while refused.room(delta.object().metadata.namespace.as_deref()) && quota::is_raised(delta) {}
+                if quota::has_more_capacity(delta) {
+                    // A raised limit wakes all waiters. Each is woken once, so the loop terminates.
+                    while waiters.quota_freed(delta.object().metadata.namespace.as_deref()) && quota::is_raised(delta) {}
                 }
             });
         } else {
-            // Nobody follows quotas there. The end of a Pod is the usual reason for room.
+            // Quotas are not watched in this scope, so assume that a finished Pod frees some.
             informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-                let (old, new) = delta.sides();
-                if old.is_some_and(|pod| !has_ended(pod)) && new.is_none_or(|pod| has_ended(pod)) {
-                    refused.room(delta.object().metadata.namespace.as_deref());
+                let (old, new) = delta.old_and_new();
+                if old.is_some_and(|pod| !has_terminated(pod)) && new.is_none_or(|pod| has_terminated(pod)) {
+                    waiters.quota_freed(delta.object().metadata.namespace.as_deref());
                 }
             });
         }
     }
 }
 
-/// What a quota has no room for, in the server's words: the quota and what was asked of it. None: that was not the reason.
-pub fn lacking(error: &kube::Error) -> Option<String> {
+/// Extracts the quota name and requested amounts from an `exceeded quota` error. Returns `None` for
+/// other errors.
+pub fn parse_shortage(error: &kube::Error) -> Option<String> {
     let kube::Error::Api(status) = error else { return None };
     let (_, quota) = status.message.split_once("exceeded quota: ").filter(|_| status.reason == "Forbidden")?;
-    Some(quota.split_once(", used: ").map_or(quota, |(asked, _)| asked).to_owned())
+    Some(quota.split_once(", used: ").map_or(quota, |(requested, _)| requested).to_owned())
 }
 
 #[cfg(test)]

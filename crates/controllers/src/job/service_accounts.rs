@@ -1,6 +1,6 @@
-//! Wakes Jobs whose ServiceAccount has appeared: their Pods could not be created before (spec/api.md 6.12).
+//! Wakes Jobs when their ServiceAccount is created (spec/api.md 6.12).
 //!
-//! In: new ServiceAccounts. Out: keys of Jobs that use them. Never: the only way back: a failed sync is tried again anyway, just later.
+//! Pod creation fails until the account exists. This only shortens the normal retry backoff.
 
 use crate::informers::Informers;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ServiceAccount};
@@ -10,11 +10,12 @@ use piecework_client::{
 };
 use piecework_reconcile::job::conditions;
 
-/// Index of Jobs that have not finished by "namespace/name" of their Pods' account.
+/// Index of unfinished Jobs by the `namespace/name` of their ServiceAccount.
 const BY_ACCOUNT: &str = "account";
 
+/// Registers the index and the ServiceAccount handler.
 pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
-    informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| if conditions::finished(job) { Vec::new() } else { vec![account_of(job)] });
+    informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| if conditions::is_finished(job) { Vec::new() } else { vec![account_key(job)] });
     let (queue, jobs) = (queue.clone(), informers.jobs.cache.clone());
     informers.service_accounts.informer.add_handler(move |delta: &Delta<ServiceAccount>| {
         let Delta::Added(account) = delta else { return };
@@ -22,7 +23,7 @@ pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     });
 }
 
-fn account_of(job: &Job) -> String {
+fn account_key(job: &Job) -> String {
     let template = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
     let name = template.and_then(|pod| pod.service_account_name.as_deref()).unwrap_or("default");
     [job.metadata.namespace.as_deref().unwrap_or_default(), "/", name].concat()

@@ -1,75 +1,79 @@
-//! The `Known` of every Job, shared by the applier, the workers and the watch handlers.
+//! Per-Job tracked state, shared by the workers, the applier and the informer handlers.
 //!
-//! In: facts. Out: copies of what is known. Never: held across an await; grows beyond the Jobs that exist and were synced once.
+//! An entry exists from a Job's first sync until its deletion.
 
 use jiff::Timestamp;
-use piecework_reconcile::job::{Fact, Known, Settings};
+use piecework_reconcile::job::{Observation, TrackedState, Settings};
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+/// Expectations and backoff state by Job UID. Clones share the map.
 #[derive(Clone)]
-pub struct Memory {
+pub struct JobStates {
     settings: Settings,
-    known: Arc<Mutex<BTreeMap<String, Known>>>,
+    by_uid: Arc<Mutex<BTreeMap<String, TrackedState>>>,
 }
 
-impl Memory {
+impl JobStates {
+    /// Creates an empty map whose entries use `settings`.
     pub fn new(settings: Settings) -> Self {
-        Memory { settings, known: Arc::default() }
+        JobStates { settings, by_uid: Arc::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, TrackedState>> {
+        self.by_uid.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is known of the Job with this UID; from then on, facts about it are kept.
-    pub fn of(&self, job_uid: &str) -> Known {
-        let mut known = self.lock();
-        known.entry(job_uid.to_owned()).or_insert_with(|| Known::new(self.settings.clone())).clone()
+    /// Returns a copy of the Job's state, and starts tracking the Job if it is new.
+    pub fn get_or_insert(&self, job_uid: &str) -> TrackedState {
+        let mut by_uid = self.lock();
+        by_uid.entry(job_uid.to_owned()).or_insert_with(|| TrackedState::new(self.settings.clone())).clone()
     }
 
-    /// Whether a creation was refused the last time that Pods of the Job were asked for.
-    pub fn was_refused(&self, job_uid: &str) -> bool {
-        self.lock().get(job_uid).is_some_and(|known| known.refused)
+    /// Returns `true` if the Job's last Pod creation was rejected.
+    pub fn was_rejected(&self, job_uid: &str) -> bool {
+        self.lock().get(job_uid).is_some_and(|state| state.creation_rejected)
     }
 
-    /// Facts about a Job that was never synced, or that is gone, say nothing.
-    pub fn learn_all(&self, job_uid: &str, facts: impl IntoIterator<Item = Fact>) {
-        if let Some(known) = self.lock().get_mut(job_uid) {
-            facts.into_iter().for_each(|fact| known.learn(fact));
+    /// Records facts about a Job. Untracked Jobs are ignored.
+    pub fn record_all(&self, job_uid: &str, facts: impl IntoIterator<Item = Observation>) {
+        if let Some(state) = self.lock().get_mut(job_uid) {
+            facts.into_iter().for_each(|fact| state.record(fact));
         }
     }
 
-    pub fn learn(&self, job_uid: &str, fact: Fact) {
-        self.learn_all(job_uid, [fact]);
+    /// Records one fact about a Job.
+    pub fn record(&self, job_uid: &str, fact: Observation) {
+        self.record_all(job_uid, [fact]);
     }
 
-    /// Learns a fact unless the cache has overtaken it. Handlers learn after the cache shows a change, so looking at the cache under the
-    /// lock decides it.
-    pub fn learn_unless(&self, job_uid: &str, fact: Fact, overtaken: impl FnOnce() -> bool) {
-        if let Some(known) = self.lock().get_mut(job_uid)
-            && !overtaken()
+    /// Records a fact unless the cache already reflects it. The check is race-free because it runs
+    /// under the lock, and handlers record only after updating the cache.
+    pub fn record_unless(&self, job_uid: &str, fact: Observation, already_observed: impl FnOnce() -> bool) {
+        if let Some(state) = self.lock().get_mut(job_uid)
+            && !already_observed()
         {
-            known.learn(fact);
+            state.record(fact);
         }
     }
 
-    /// The clock has jumped: whoever waits to see his own creations and deletions has not waited for as long as it says. A failure that
-    /// now lies ahead, or a refusal until then, would hold new Pods back until the clock has caught up.
-    pub fn wait_anew(&self, now: Timestamp) {
-        for known in self.lock().values_mut() {
-            if let Some(since) = &mut known.expected_since {
+    /// Adjusts timestamps after a clock jump, so that expectations do not expire early and future
+    /// backoff or quota deadlines do not block new Pods.
+    pub fn reset_timers(&self, now: Timestamp) {
+        for state in self.lock().values_mut() {
+            if let Some(since) = &mut state.expected_since {
                 *since = now;
             }
-            if let Some(last) = &mut known.backoff.last {
+            if let Some(last) = &mut state.backoff.last {
                 last.at = last.at.min(now);
             }
-            known.no_room_until = None;
+            state.quota_blocked_until = None;
         }
     }
 
+    /// Stops tracking a deleted Job.
     pub fn forget(&self, job_uid: &str) {
         self.lock().remove(job_uid);
     }
@@ -86,31 +90,31 @@ mod tests {
     };
 
     #[test]
-    fn a_jump_ends_no_wait_for_creations() {
-        let memory = Memory::new(Settings::default());
-        let waits = |now: Timestamp| memory.of("uid").waits_until(&Job::default(), now).is_some();
-        let asked = Timestamp::UNIX_EPOCH;
-        assert!(!waits(asked));
-        memory.learn("uid", Fact::CreationsAsked { count: 1, at: asked });
-        let woken = asked + SignedDuration::from_hours(8);
-        assert!(waits(asked) && !waits(woken));
-        memory.wait_anew(woken);
-        assert!(waits(woken) && !waits(woken + EXPECTATION_TIMEOUT));
+    fn forward_jump_does_not_expire_expectations() {
+        let states = JobStates::new(Settings::default());
+        let waits = |now: Timestamp| states.get_or_insert("uid").postponed_until(&Job::default(), now).is_some();
+        let requested_at = Timestamp::UNIX_EPOCH;
+        assert!(!waits(requested_at));
+        states.record("uid", Observation::CreationsRequested { count: 1, at: requested_at });
+        let after_jump = requested_at + SignedDuration::from_hours(8);
+        assert!(waits(requested_at) && !waits(after_jump));
+        states.reset_timers(after_jump);
+        assert!(waits(after_jump) && !waits(after_jump + EXPECTATION_TIMEOUT));
     }
 
     #[test]
-    fn a_clock_that_was_set_back_holds_no_pod_back() {
-        let memory = Memory::new(Settings::default());
+    fn backward_jump_does_not_extend_backoff() {
+        let states = JobStates::new(Settings::default());
         let failed = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(8);
-        memory.of("uid");
-        if let Some(known) = memory.lock().get_mut("uid") {
-            known.backoff.failures = 1;
-            known.backoff.last = Some(LastFailure { at: failed, pod_uid: "p".into() });
+        states.get_or_insert("uid");
+        if let Some(state) = states.lock().get_mut("uid") {
+            state.backoff.failures = 1;
+            state.backoff.last = Some(LastFailure { at: failed, pod_uid: "p".into() });
         }
         let now = Timestamp::UNIX_EPOCH;
-        memory.wait_anew(now);
-        let known = memory.of("uid");
-        let until = backoff::waits_until(&known.backoff, &known.settings, now);
-        assert_eq!(until, Some(now + known.settings.backoff_base), "one ordinary delay");
+        states.reset_timers(now);
+        let state = states.get_or_insert("uid");
+        let until = backoff::retry_at(&state.backoff, &state.settings, now);
+        assert_eq!(until, Some(now + state.settings.backoff_base), "the base delay should apply");
     }
 }

@@ -1,10 +1,9 @@
-//! The storage half of the scheduler's shell.
+//! Volume selection for the scheduler.
 //!
-//! In: the caches of claims, volumes and classes; what the scheduler chose for the claims of a Pod. Out: what there is, with what was
-//! written a moment ago; volumes set aside, claims that know their node. Never: chooses; shows a volume as free that was given away.
+//! Recent writes are overlaid on the informer caches, so a reserved volume never appears free.
 
 use crate::{
-    informers::{BY_CLAIM_REFERENCE, NOBODY},
+    informers::{BY_CLAIM_REFERENCE, UNCLAIMED},
     writes::FIELD_MANAGER,
 };
 use k8s_openapi::api::{
@@ -22,43 +21,46 @@ use piecework_reconcile::{
     ownership::{self, ObjectRef},
     volumes,
 };
-use piecework_scheduler::claims::{self, Choice, Claims};
+use piecework_scheduler::claims::{self, VolumeChoice, Claims};
 use serde_json::{Value, json};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// What the scheduler knows of storage.
+/// The scheduler's view of claims, volumes and storage classes.
 pub struct Storage {
     pub client: Client,
     pub claims: Cache<PersistentVolumeClaim>,
     pub volumes: Cache<PersistentVolume>,
     pub classes: Cache<StorageClass>,
-    /// The node where volumes of the class `local` are made.
+    /// The node that provisions `local` volumes.
     pub host: Option<String>,
-    pub written_claims: Written<PersistentVolumeClaim>,
-    pub written_volumes: Written<PersistentVolume>,
+    pub written_claims: WriteOverlay<PersistentVolumeClaim>,
+    pub written_volumes: WriteOverlay<PersistentVolume>,
 }
 
 impl Storage {
+    /// Waits until the caches are synced.
     pub async fn synced(&self) {
         self.claims.synced().await;
         self.volumes.synced().await;
         self.classes.synced().await;
     }
 
-    /// The claims of these Pods, and the volumes that they have or may get. Thousands of others may be there, for Pods that have ended.
-    pub fn look(&self, waiting: &[Arc<Pod>]) -> Claims {
-        // Before the caches are read: what they show afterwards is at least as new as what is forgotten.
-        self.written_claims.forget_shown(|key| self.claims.get(key));
-        self.written_volumes.forget_shown(|key| self.volumes.get(key));
+    /// Returns only the claims of these Pods and their bound or candidate volumes. Finished Pods
+    /// may hold thousands more.
+    pub fn snapshot(&self, waiting: &[Arc<Pod>]) -> Claims {
+        // Prune first, so that the cache reads below are at least as new as the pruned writes.
+        self.written_claims.prune(|key| self.claims.get(key));
+        self.written_volumes.prune(|key| self.volumes.get(key));
         let keys: BTreeSet<String> = waiting.iter().flat_map(|pod| claims::keys(pod)).collect();
-        let claims = self.written_claims.over(keys.iter().filter_map(|key| self.claims.get(key)));
+        let claims = self.written_claims.merge(keys.iter().filter_map(|key| self.claims.get(key)));
         let mut volumes = Vec::new();
-        // First: one that is set aside meanwhile is found twice, and not missed.
+        // Read unclaimed volumes first, so that a concurrently reserved one is duplicated instead
+        // of missed.
         if claims.iter().any(|claim| volume_name(claim).is_none()) {
-            volumes = self.volumes.by_index(BY_CLAIM_REFERENCE, NOBODY);
+            volumes = self.volumes.by_index(BY_CLAIM_REFERENCE, UNCLAIMED);
         }
         for claim in &claims {
             match volume_name(claim) {
@@ -66,68 +68,76 @@ impl Storage {
                 None => volumes.extend(self.volumes.by_index(BY_CLAIM_REFERENCE, &object_key(&claim.metadata))),
             }
         }
-        Claims::new(claims, self.written_volumes.over(volumes), &self.classes.list(), self.host.as_deref())
+        Claims::new(claims, self.written_volumes.merge(volumes), &self.classes.list(), self.host.as_deref())
     }
 
-    /// Sets aside the volumes that were chosen. Then the claims learn the node: for it the others get volumes, and there the Pod keeps its
-    /// room until all are bound, which brings it back. Were it the other way round, volumes could be chosen anew meanwhile. After a crash
-    /// between the two, the volumes are bound all the same, and the scheduler chooses for the other claims again.
-    pub async fn select(&self, node: &str, choices: &[Choice]) -> Result<(), kube::Error> {
+    /// Reserves the chosen volumes, then annotates the claims with the selected node.
+    ///
+    /// The annotation triggers provisioning for the remaining claims and holds the Pod's capacity
+    /// until all are bound. Reserving first keeps volumes from being chosen again in between. After
+    /// a crash between the steps, reserved volumes are still bound and the other claims are
+    /// scheduled again.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a patch conflicts or the request fails.
+    pub async fn select(&self, node: &str, choices: &[VolumeChoice]) -> Result<(), kube::Error> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         for (claim, volume) in choices {
             let Some(volume) = volume else { continue };
             let document = Patch::Merge(volumes::reservation(claim, volume, true));
             let name = volume.metadata.name.as_deref().unwrap_or_default();
-            self.written_volumes.note(patch(&volumes, name, FIELD_MANAGER, &document).await?);
+            self.written_volumes.record(patch(&volumes, name, FIELD_MANAGER, &document).await?);
         }
         for (claim, volume) in choices {
-            let of = ObjectRef::of(&claim.metadata);
-            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &of.namespace);
-            let mut document = json!({"metadata": {"uid": of.uid, "annotations": {SELECTED_NODE: node}}});
-            // One that has a volume may name it already.
+            let claim_ref = ObjectRef::from_meta(&claim.metadata);
+            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &claim_ref.namespace);
+            let mut document = json!({"metadata": {"uid": claim_ref.uid, "annotations": {SELECTED_NODE: node}}});
+            // A claim with a reserved volume may already have been updated, so skip its version
+            // check.
             if volume.is_none() {
-                document["metadata"]["resourceVersion"] = Value::from(of.resource_version);
+                document["metadata"]["resourceVersion"] = Value::from(claim_ref.resource_version);
             }
-            self.written_claims.note(patch(&claims, &of.name, FIELD_MANAGER, &Patch::Merge(document)).await?);
+            self.written_claims.record(patch(&claims, &claim_ref.name, FIELD_MANAGER, &Patch::Merge(document)).await?);
         }
         Ok(())
     }
 }
 
-/// Objects as they were written, until the cache shows them so.
-pub struct Written<K>(Mutex<BTreeMap<String, Arc<K>>>);
+/// Recently written objects that the cache does not reflect yet.
+pub struct WriteOverlay<K>(Mutex<BTreeMap<String, Arc<K>>>);
 
-impl<K> Default for Written<K> {
+impl<K> Default for WriteOverlay<K> {
     fn default() -> Self {
-        Written(Mutex::default())
+        WriteOverlay(Mutex::default())
     }
 }
 
-impl<K: Resource> Written<K> {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<K>>> {
+impl<K: Resource> WriteOverlay<K> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<K>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, stored: K) {
-        self.all().insert(object_key(stored.meta()), Arc::new(stored));
+    fn record(&self, stored: K) {
+        self.lock().insert(object_key(stored.meta()), Arc::new(stored));
     }
 
-    /// `cached`: what the cache holds for a key.
-    fn forget_shown(&self, cached: impl Fn(&str) -> Option<Arc<K>>) {
-        self.all().retain(|key, written| cached(key).is_some_and(|cached| is_newer(&**written, &*cached)));
+    /// Drops the entries that the cache has caught up with. `cached` looks up a key.
+    fn prune(&self, cached: impl Fn(&str) -> Option<Arc<K>>) {
+        self.lock().retain(|key, written| cached(key).is_some_and(|cached| is_newer(&**written, &*cached)));
     }
 
-    /// What the cache holds, or what was written since.
-    fn over(&self, cached: impl IntoIterator<Item = Arc<K>>) -> Vec<Arc<K>> {
-        let written = self.all();
+    /// Replaces cached objects with newer written versions.
+    fn merge(&self, cached: impl IntoIterator<Item = Arc<K>>) -> Vec<Arc<K>> {
+        let written = self.lock();
         let newest =
-            |object: Arc<K>| written.get(&object_key(object.meta())).filter(|own| is_newer(&***own, &*object)).cloned().unwrap_or(object);
+            |object: Arc<K>| written.get(&object_key(object.meta())).filter(|stored| is_newer(&***stored, &*object)).cloned().unwrap_or(object);
         cached.into_iter().map(newest).collect()
     }
 }
 
-fn is_newer<K: Resource>(one: &K, other: &K) -> bool {
-    ownership::revision(one.meta()) > ownership::revision(other.meta())
+fn is_newer<K: Resource>(left: &K, right: &K) -> bool {
+    ownership::revision(left.meta()) > ownership::revision(right.meta())
 }
 
 #[cfg(test)]
@@ -141,17 +151,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_counts_until_the_cache_shows_it() {
-        let written = Written::default();
-        written.note(volume("a", "10"));
-        written.note(volume("gone", "11"));
-        // (versions of a and b in the cache, versions that count)
+    fn overlay_applies_until_cache_catches_up() {
+        let written = WriteOverlay::default();
+        written.record(volume("a", "10"));
+        written.record(volume("gone", "11"));
+        // (cached versions of a and b, effective versions)
         for (cached, expected) in
             [(["9", "3"], ["10", "3"]), (["9", "12"], ["10", "12"]), (["10", "12"], ["10", "12"]), (["9", "3"], ["9", "3"])]
         {
             let cache = [Arc::new(volume("a", cached[0])), Arc::new(volume("b", cached[1]))];
-            written.forget_shown(|key| cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned());
-            let all = written.over(cache);
+            written.prune(|key| cache.iter().find(|volume| object_key(&volume.metadata) == key).cloned());
+            let all = written.merge(cache);
             let versions: Vec<&str> = all.iter().filter_map(|volume| volume.metadata.resource_version.as_deref()).collect();
             assert_eq!(versions, expected, "{cached:?}");
         }

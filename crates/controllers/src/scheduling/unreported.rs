@@ -1,44 +1,44 @@
-//! Pods that have no node and have yet to be told why.
+//! Spreads unschedulable reports over several rounds.
 //!
-//! In: the decisions of a round. Out: those that are carried out now. Never: holds back anything but such news; gives out a decision about
-//! a Pod that was decided anew since, or that waits no longer.
-//!
-//! Each of them is a write. No Pod is bound before a round has ended, so thousands of them at once would leave the nodes idle.
+//! Each new report is a write, and thousands in one round would delay the next bindings and leave
+//! nodes idle. A deferred report is dropped if its Pod gets a newer decision or is no longer
+//! pending.
 
-use crate::limits::TOLD_PER_ROUND;
+use crate::limits::REPORTS_PER_ROUND;
 use piecework_reconcile::ownership::uid;
 use piecework_scheduler::Decision;
 use std::collections::BTreeMap;
 
-/// By the UID of their Pod.
+/// Deferred `Unschedulable` decisions by Pod UID.
 #[derive(Default)]
-pub(super) struct Untold(BTreeMap<String, Decision>);
+pub(super) struct DeferredReports(BTreeMap<String, Decision>);
 
-impl Untold {
-    /// Out: first those that give Pods a place. `knows`: whether the Pod of this UID was told this message last; `waits`: whether it has no
-    /// node yet.
-    pub(super) fn portion(
+impl DeferredReports {
+    /// Returns the decisions to apply in this round, placements first.
+    ///
+    /// `is_reported` takes a Pod UID and a message, and `is_pending` takes a Pod UID.
+    pub(super) fn next_batch(
         &mut self,
         decisions: Vec<Decision>,
-        knows: impl Fn(&str, &str) -> bool,
-        waits: impl Fn(&str) -> bool,
+        is_reported: impl Fn(&str, &str) -> bool,
+        is_pending: impl Fn(&str) -> bool,
     ) -> Vec<Decision> {
-        let (mut places, mut reasons, mut room) = (Vec::new(), Vec::new(), TOLD_PER_ROUND);
+        let (mut placements, mut reports, mut budget) = (Vec::new(), Vec::new(), REPORTS_PER_ROUND);
         for decision in decisions {
             let uid = uid(&decision.pod().metadata);
             self.0.remove(uid);
             match &decision {
-                Decision::Unschedulable { message, .. } if knows(uid, message) => reasons.push(decision),
-                Decision::Unschedulable { .. } if room == 0 => drop(self.0.insert(uid.to_owned(), decision)),
+                Decision::Unschedulable { message, .. } if is_reported(uid, message) => reports.push(decision),
+                Decision::Unschedulable { .. } if budget == 0 => drop(self.0.insert(uid.to_owned(), decision)),
                 Decision::Unschedulable { .. } => {
-                    room -= 1;
-                    reasons.push(decision);
+                    budget -= 1;
+                    reports.push(decision);
                 }
-                _ => places.push(decision),
+                _ => placements.push(decision),
             }
         }
-        let earlier = std::iter::from_fn(|| self.0.pop_first()).filter(|(uid, _)| waits(uid)).map(|(_, decision)| decision);
-        places.into_iter().chain(reasons).chain(earlier.take(room)).collect()
+        let earlier = std::iter::from_fn(|| self.0.pop_first()).filter(|(uid, _)| is_pending(uid)).map(|(_, decision)| decision);
+        placements.into_iter().chain(reports).chain(earlier.take(budget)).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -59,16 +59,16 @@ mod tests {
     }
 
     fn unschedulable(uid: &str) -> Decision {
-        Decision::Unschedulable { pod: pod(uid), message: "no room".into(), keeps_promise: false }
+        Decision::Unschedulable { pod: pod(uid), message: "insufficient cpu".into(), keeps_nomination: false }
     }
 
     fn bind(uid: &str) -> Decision {
         Decision::Bind { pod: pod(uid), node: "n".into() }
     }
 
-    /// A round's worth of news, and then these.
-    fn behind_a_crowd(uids: &[&str]) -> Vec<Decision> {
-        (0..TOLD_PER_ROUND).map(|number| unschedulable(&number.to_string())).chain(uids.iter().map(|uid| unschedulable(uid))).collect()
+    /// Returns a full round of new reports, followed by reports for `uids`.
+    fn full_round_then(uids: &[&str]) -> Vec<Decision> {
+        (0..REPORTS_PER_ROUND).map(|number| unschedulable(&number.to_string())).chain(uids.iter().map(|uid| unschedulable(uid))).collect()
     }
 
     fn uids(decisions: &[Decision]) -> Vec<&str> {
@@ -76,20 +76,20 @@ mod tests {
     }
 
     #[test]
-    fn only_news_waits_and_places_come_first() {
-        let (mut untold, mut decisions) = (Untold::default(), behind_a_crowd(&["news", "known"]));
+    fn defers_only_new_reports_and_binds_first() {
+        let (mut deferred, mut decisions) = (DeferredReports::default(), full_round_then(&["new", "known"]));
         decisions.push(bind("fits"));
-        let first = untold.portion(decisions, |uid, _| uid == "known", |_| true);
-        assert_eq!((first.len(), uids(&first)[0], uids(&first).pop()), (TOLD_PER_ROUND + 2, "fits", Some("known")));
-        assert_eq!(uids(&untold.portion(Vec::new(), |_, _| false, |_| true)), ["news"]);
-        assert!(untold.is_empty());
+        let first = deferred.next_batch(decisions, |uid, _| uid == "known", |_| true);
+        assert_eq!((first.len(), uids(&first)[0], uids(&first).pop()), (REPORTS_PER_ROUND + 2, "fits", Some("known")));
+        assert_eq!(uids(&deferred.next_batch(Vec::new(), |_, _| false, |_| true)), ["new"]);
+        assert!(deferred.is_empty());
     }
 
     #[test]
-    fn what_is_no_longer_true_is_not_told() {
-        let mut untold = Untold::default();
-        untold.portion(behind_a_crowd(&["bound", "gone", "waits"]), |_, _| false, |_| true);
-        assert_eq!(uids(&untold.portion(vec![bind("bound")], |_, _| false, |uid| uid != "gone")), ["bound", "waits"]);
-        assert!(untold.is_empty());
+    fn drops_obsolete_reports() {
+        let mut deferred = DeferredReports::default();
+        deferred.next_batch(full_round_then(&["bound", "gone", "waits"]), |_, _| false, |_| true);
+        assert_eq!(uids(&deferred.next_batch(vec![bind("bound")], |_, _| false, |uid| uid != "gone")), ["bound", "waits"]);
+        assert!(deferred.is_empty());
     }
 }

@@ -1,7 +1,8 @@
-//! The TTL controller's shell: deletes finished Jobs when their `ttlSecondsAfterFinished` is over (spec/jobs.md 6).
+//! The TTL controller, which deletes finished Jobs after `ttlSecondsAfterFinished`
+//! (spec/jobs.md 6).
 //!
-//! In: changes of Jobs, the clock. Out: a deletion in the foreground of exactly the Job that was read last. Never: polls; deletes on what a
-//! cache shows.
+//! Expiry is confirmed with a fresh read, and the foreground deletion is conditional on that
+//! version.
 
 #[cfg(test)]
 mod tests;
@@ -11,8 +12,8 @@ use crate::{
     informers::Informers,
     limits,
     metrics::Metrics,
-    worker::{Again, RETRY, until, work},
-    writes::{self, Done},
+    worker::{Requeue, RETRY, duration_until, run_worker},
+    writes::{self, WriteOutcome},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
@@ -35,7 +36,7 @@ enum TtlError {
     #[error(transparent)]
     Request(#[from] Box<kube::Error>),
     #[error("the Job is finished, but its condition has no lastTransitionTime")]
-    Undated,
+    MissingFinishTime,
 }
 
 impl From<kube::Error> for TtlError {
@@ -46,30 +47,29 @@ impl From<kube::Error> for TtlError {
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, options: &Options, tasks: &mut Tasks) {
     let queue: Workqueue<String> = Workqueue::new(RETRY);
-    tasks.follow_clock(&queue);
+    tasks.requeue_on_clock_jump(&queue);
     watch(informers, &queue);
-    let cleaner = Arc::new(Cleaner {
+    let controller = Arc::new(TtlController {
         client: client.clone(),
         jobs: informers.jobs.cache.clone(),
         clock: clock.clone(),
         metrics: options.metrics.clone(),
     });
     for _ in 0..limits::TTL_WORKERS {
-        let (cleaner, queue) = (cleaner.clone(), queue.clone());
+        let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
-            cleaner.jobs.synced().await;
-            work(queue, "ttl after finished", |key| cleaner.sync(key)).await;
+            controller.jobs.synced().await;
+            run_worker(queue, "ttl after finished", |key| controller.sync(key)).await;
         });
     }
 }
 
-/// Every change of a Job that could ever be cleaned wakes it; a changed TTL too. An older, earlier time in the queue only makes it look
-/// once more.
+/// Enqueues finished Jobs with a TTL on every change. An outdated timer only causes an extra check.
 fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     let queue = queue.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         if matches!(delta, Delta::Deleted(_)) {
-            // Its time may be a year ahead.
+            // Drop the timer, which may be a year away.
             queue.cancel_delay(&object_key(&delta.object().metadata));
         } else if decide(delta.object(), Timestamp::MAX) != Decision::Keep {
             queue.add(object_key(&delta.object().metadata));
@@ -77,47 +77,48 @@ fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     });
 }
 
-struct Cleaner {
+struct TtlController {
     client: Client,
     jobs: Cache<Job>,
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
 }
 
-impl Cleaner {
-    async fn sync(&self, key: String) -> Result<Again, TtlError> {
-        let Some(cached) = self.jobs.get(&key) else { return Ok(Again::No) };
+impl TtlController {
+    async fn sync(&self, key: String) -> Result<Requeue, TtlError> {
+        let Some(cached) = self.jobs.get(&key) else { return Ok(Requeue::No) };
         let now = self.clock.now();
         match decide(&cached, now) {
-            Decision::Keep => return Ok(Again::No),
-            Decision::LookAgain(at) => return Ok(Again::at(Some(at), now)),
-            Decision::Undated => return Err(TtlError::Undated),
+            Decision::Keep => return Ok(Requeue::No),
+            Decision::RequeueAt(expiry) => return Ok(Requeue::at(Some(expiry), now)),
+            Decision::MissingFinishTime => return Err(TtlError::MissingFinishTime),
             Decision::Delete { .. } => {}
         }
-        // The TTL may have been raised or removed since: the API server's word counts.
+        // The TTL may have been raised or removed since the Job was cached.
         let api: Api<Job> = Api::namespaced(self.client.clone(), cached.metadata.namespace.as_deref().unwrap_or_default());
         let fresh = api.get_opt(cached.metadata.name.as_deref().unwrap_or_default()).await?;
         let Some(fresh) = fresh.filter(|fresh| ownership::uid(&fresh.metadata) == ownership::uid(&cached.metadata)) else {
-            return Ok(Again::No);
+            return Ok(Requeue::No);
         };
         let now = self.clock.now();
         match decide(&fresh, now) {
-            Decision::Keep => Ok(Again::No),
-            Decision::LookAgain(at) => Ok(Again::at(Some(at), now)),
-            Decision::Undated => Err(TtlError::Undated),
+            Decision::Keep => Ok(Requeue::No),
+            Decision::RequeueAt(expiry) => Ok(Requeue::at(Some(expiry), now)),
+            Decision::MissingFinishTime => Err(TtlError::MissingFinishTime),
             Decision::Delete { since } => {
-                // Upstream asks for the same UID only, and deletes a Job whose TTL is taken away at this very moment.
-                match writes::delete_as_seen(&api, &ObjectRef::of(&fresh.metadata), PropagationPolicy::Foreground).await {
-                    Ok(Done::Now) => {
-                        tracing::info!(job = key, "deleted: its TTL after finishing is over");
-                        self.metrics.job_cleaned_after(until(self.clock.now(), since));
+                // Upstream checks only the UID, so it can delete a Job whose TTL is removed
+                // concurrently.
+                match writes::delete_if_unchanged(&api, &ObjectRef::from_meta(&fresh.metadata), PropagationPolicy::Foreground).await {
+                    Ok(WriteOutcome::Applied) => {
+                        tracing::info!(job = key, "deleted a finished Job after its TTL expired");
+                        self.metrics.record_ttl_deletion(duration_until(self.clock.now(), since));
                     }
-                    Ok(Done::WasGone) => {}
-                    // The watch is about to show the change, which wakes this again.
+                    Ok(WriteOutcome::AlreadyDeleted) => {}
+                    // The conflicting change triggers another sync.
                     Err(error) if is_conflict(&error) => {}
                     Err(error) => return Err(error.into()),
                 }
-                Ok(Again::No)
+                Ok(Requeue::No)
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The TTL shell against an API server in this process, with a clock that the test sets. Nothing waits for the passing of time.
+//! TTL controller tests with an in-process API server and a manual clock.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -16,17 +16,17 @@ use serde_json::{Value, json};
 use std::{convert::Infallible, fmt::Debug, sync::Mutex, time::Duration};
 use tower::ServiceExt;
 
-/// The time, and the one that comes as soon as this one was read.
+/// The current time, and optionally the time to switch to after the next read.
 #[derive(Clone)]
-struct SetClock(Arc<Mutex<(Timestamp, Option<Timestamp>)>>);
+struct ManualClock(Arc<Mutex<(Timestamp, Option<Timestamp>)>>);
 
-impl SetClock {
-    fn at(seconds: i64) -> Self {
-        SetClock(Arc::new(Mutex::new((seconds_after_finish(seconds), None))))
+impl ManualClock {
+    fn new(seconds: i64) -> Self {
+        ManualClock(Arc::new(Mutex::new((seconds_after_finish(seconds), None))))
     }
 }
 
-impl Clock for SetClock {
+impl Clock for ManualClock {
     fn now(&self) -> Timestamp {
         let mut clock = self.0.lock().unwrap();
         let now = clock.0;
@@ -35,14 +35,14 @@ impl Clock for SetClock {
     }
 }
 
-struct World {
+struct Fixture {
     client: Client,
     jobs: Api<Job>,
-    clock: SetClock,
+    clock: ManualClock,
     metrics: Arc<Metrics>,
-    /// Method, path and body of every DELETE.
+    /// The path and body of every DELETE request.
     deletes: Arc<Mutex<Vec<(String, Value)>>>,
-    _running: Tasks,
+    _tasks: Tasks,
     _directory: tempfile::TempDir,
 }
 
@@ -52,8 +52,8 @@ fn seconds_after_finish(seconds: i64) -> Timestamp {
     FINISHED.parse::<Timestamp>().unwrap() + SignedDuration::from_secs(seconds)
 }
 
-/// The TTL and garbage-collection shells at `seconds` after the Jobs finished.
-async fn world(seconds: i64) -> World {
+/// Starts the TTL controller and the garbage collector, with the clock `seconds` after `FINISHED`.
+async fn fixture(seconds: i64) -> Fixture {
     let directory = tempfile::tempdir().unwrap();
     let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
     let pki = Pki::open(directory.path()).unwrap();
@@ -62,8 +62,8 @@ async fn world(seconds: i64) -> World {
     let server = ApiServer::new(ServerOptions { store, advertise: "127.0.0.1:6443".into(), kubelet_client, token_key }).await.unwrap();
     let router = server.in_process(Identity::new("admin", &["system:masters"]));
     let deletes = Arc::new(Mutex::new(Vec::new()));
-    let client = Client::new(recording(router, deletes.clone()), "default");
-    let clock = SetClock::at(seconds);
+    let client = Client::new(record_deletes(router, deletes.clone()), "default");
+    let clock = ManualClock::new(seconds);
     let metrics = Arc::new(Metrics::default());
     let options = Options { metrics: metrics.clone(), ..Options::default() };
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
@@ -71,10 +71,10 @@ async fn world(seconds: i64) -> World {
     start(&mut informers, &client, &shared, &options, &mut tasks);
     crate::gc::start(&mut informers, &client, &shared, &mut tasks);
     informers.run(&mut tasks);
-    World { jobs: Api::default_namespaced(client.clone()), client, clock, metrics, deletes, _running: tasks, _directory: directory }
+    Fixture { jobs: Api::default_namespaced(client.clone()), client, clock, metrics, deletes, _tasks: tasks, _directory: directory }
 }
 
-fn recording(
+fn record_deletes(
     router: Router,
     deletes: Arc<Mutex<Vec<(String, Value)>>>,
 ) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = Infallible, Future: Send> + Clone {
@@ -92,8 +92,8 @@ fn recording(
     })
 }
 
-impl World {
-    /// A Job that no Job controller looks at, so that its end is the test's word.
+impl Fixture {
+    /// Creates a Job. No Job controller is running, so the test sets its status.
     async fn create(&self, name: &str, ttl: Value) -> Job {
         let spec = json!({"parallelism": 0, "ttlSecondsAfterFinished": ttl,
             "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}});
@@ -112,12 +112,11 @@ impl World {
         self.jobs.patch(name, &PatchParams::default(), &Patch::Merge(document)).await.unwrap();
     }
 
-    fn set(&self, seconds: i64) {
+    fn set_time(&self, seconds: i64) {
         *self.clock.0.lock().unwrap() = (seconds_after_finish(seconds), None);
     }
 
-    /// Returns when the object is gone.
-    async fn gone<K>(&self, api: &Api<K>, name: &str)
+    async fn wait_for_deletion<K>(&self, api: &Api<K>, name: &str)
     where
         K: Resource + Clone + Debug + piecework_codec::Codec,
     {
@@ -131,139 +130,139 @@ impl World {
         std::pin::pin!(deleted).next().await.unwrap().unwrap();
     }
 
-    /// Returns when this line is told: the shell counts after the answer, which the watch may overtake.
-    async fn counted(&self, line: &str) {
-        while !self.metrics.text().lines().any(|told| told == line) {
+    /// Waits for a metric line, which may be recorded after the watch reports the deletion.
+    async fn wait_for_metric(&self, line: &str) {
+        while !self.metrics.text().lines().any(|actual| actual == line) {
             tokio::task::yield_now().await;
         }
     }
 
-    fn deleted(&self, name: &str) -> Vec<Value> {
+    fn delete_requests(&self, name: &str) -> Vec<Value> {
         let path = format!("/apis/batch/v1/namespaces/default/jobs/{name}");
         self.deletes.lock().unwrap().iter().filter(|(deleted, _)| *deleted == path).map(|(_, body)| body.clone()).collect()
     }
 }
 
 #[tokio::test]
-async fn an_expired_job_goes_in_the_foreground_with_its_pods() {
-    let world = world(1000).await;
-    let job = world.create("over", json!(100)).await;
+async fn deletes_expired_job_in_foreground() {
+    let fixture = fixture(1000).await;
+    let job = fixture.create("over", json!(100)).await;
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "over", "uid": job.metadata.uid, "controller": true, "blockOwnerDeletion": true});
     let pod = json!({"metadata": {"name": "over-pod", "ownerReferences": [owner]}, "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
-    let pods: Api<Pod> = Api::default_namespaced(world.client.clone());
+    let pods: Api<Pod> = Api::default_namespaced(fixture.client.clone());
     pods.create(&PostParams::default(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
-    world.finish("over").await;
-    world.gone(&world.jobs, "over").await;
-    assert!(pods.get_opt("over-pod").await.unwrap().is_none(), "in the foreground the Pods go first");
-    let deletes = world.deleted("over");
+    fixture.finish("over").await;
+    fixture.wait_for_deletion(&fixture.jobs, "over").await;
+    assert!(pods.get_opt("over-pod").await.unwrap().is_none(), "the Pod should be deleted before the Job");
+    let deletes = fixture.delete_requests("over");
     assert_eq!(deletes.len(), 1, "{deletes:?}");
     assert_eq!((&deletes[0]["propagationPolicy"], &deletes[0]["preconditions"]["uid"]), (&json!("Foreground"), &json!(job.metadata.uid)));
-    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900.0").await;
+    fixture.wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 900.0").await;
 }
 
 #[tokio::test]
-async fn zero_means_as_soon_as_the_job_is_old_enough() {
-    let world = world(3).await;
-    world.create("zero", json!(0)).await;
-    world.finish("zero").await;
-    world.gone(&world.jobs, "zero").await;
+async fn deletes_job_with_zero_ttl() {
+    let fixture = fixture(3).await;
+    fixture.create("zero", json!(0)).await;
+    fixture.finish("zero").await;
+    fixture.wait_for_deletion(&fixture.jobs, "zero").await;
 }
 
-/// Jobs that must stay are finished first; when the Job that comes last is gone, the queue has passed them all.
+/// The Jobs to keep finish first, so they have been processed once the last Job is deleted.
 #[tokio::test]
-async fn what_has_time_left_stays_and_a_changed_ttl_counts() {
-    let world = world(1000).await;
+async fn keeps_unexpired_jobs_and_honors_ttl_changes() {
+    let fixture = fixture(1000).await;
     for (name, ttl) in
         [("no-ttl", Value::Null), ("long", json!(5000)), ("running", json!(0)), ("raised", json!(2000)), ("lowered", json!(5000))]
     {
-        world.create(name, ttl).await;
+        fixture.create(name, ttl).await;
         if name != "running" {
-            world.finish(name).await;
+            fixture.finish(name).await;
         }
     }
-    world.set_ttl("raised", json!(5000)).await;
-    world.set_ttl("lowered", json!(10)).await;
-    world.gone(&world.jobs, "lowered").await;
-    world.set(3000);
+    fixture.set_ttl("raised", json!(5000)).await;
+    fixture.set_ttl("lowered", json!(10)).await;
+    fixture.wait_for_deletion(&fixture.jobs, "lowered").await;
+    fixture.set_time(3000);
     for number in 0..2 {
         let name = format!("last-{number}");
-        world.create(&name, json!(0)).await;
-        world.finish(&name).await;
-        world.gone(&world.jobs, &name).await;
+        fixture.create(&name, json!(0)).await;
+        fixture.finish(&name).await;
+        fixture.wait_for_deletion(&fixture.jobs, &name).await;
     }
     for name in ["no-ttl", "long", "running", "raised"] {
-        assert_eq!(world.deleted(name), [Value::Null; 0], "{name}");
-        assert!(world.jobs.get(name).await.unwrap().metadata.deletion_timestamp.is_none(), "{name}");
+        assert_eq!(fixture.delete_requests(name), [Value::Null; 0], "{name}");
+        assert!(fixture.jobs.get(name).await.unwrap().metadata.deletion_timestamp.is_none(), "{name}");
     }
 }
 
-/// The first look comes 30 ms too early; nothing but the queue's own timer causes the second.
+/// The first sync is 30 ms early, so only the queue's timer can trigger the second.
 #[tokio::test]
-async fn the_timer_brings_an_unexpired_job_back() {
-    let world = world(1000).await;
+async fn requeues_unexpired_job() {
+    let fixture = fixture(1000).await;
     let expiry = seconds_after_finish(1000);
-    *world.clock.0.lock().unwrap() = (expiry - SignedDuration::from_millis(30), Some(expiry));
-    world.create("soon", json!(1000)).await;
-    world.finish("soon").await;
-    world.gone(&world.jobs, "soon").await;
-    world.counted("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0.0").await;
+    *fixture.clock.0.lock().unwrap() = (expiry - SignedDuration::from_millis(30), Some(expiry));
+    fixture.create("soon", json!(1000)).await;
+    fixture.finish("soon").await;
+    fixture.wait_for_deletion(&fixture.jobs, "soon").await;
+    fixture.wait_for_metric("ttl_after_finished_controller_job_deletion_duration_seconds_sum 0.0").await;
 }
 
-/// A cache that shows what there is now, for ever.
-async fn frozen(jobs: &Api<Job>) -> Cache<Job> {
+/// Returns a synced cache that receives no further updates.
+async fn frozen_cache(jobs: &Api<Job>) -> Cache<Job> {
     let (informer, cache) = piecework_client::informer::Informer::<Job>::new(jobs.clone(), ListParams::default());
-    let following = tokio::spawn(informer.run());
+    let task = tokio::spawn(informer.run());
     cache.synced().await;
-    following.abort();
-    let _ = following.await;
+    task.abort();
+    let _ = task.await;
     cache
 }
 
-/// The user takes the TTL away when the deletion is on its way.
+/// The TTL is removed while the DELETE request is in flight.
 #[tokio::test]
-async fn a_change_at_the_last_moment_saves_the_job() {
-    let world = world(1000).await;
-    world.create("late", json!(5000)).await;
-    world.finish("late").await;
-    let (through, jobs) = (world.client.clone(), world.jobs.clone());
+async fn concurrent_ttl_removal_prevents_deletion() {
+    let fixture = fixture(1000).await;
+    fixture.create("late", json!(5000)).await;
+    fixture.finish("late").await;
+    let (inner, jobs) = (fixture.client.clone(), fixture.jobs.clone());
     let client = Client::new(
         tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (through, jobs) = (through.clone(), jobs.clone());
+            let (inner, jobs) = (inner.clone(), jobs.clone());
             async move {
                 if request.method() == Method::DELETE {
                     let document = json!({"spec": {"ttlSecondsAfterFinished": null}});
                     jobs.patch("late", &PatchParams::default(), &Patch::Merge(document)).await?;
                 }
-                through.send(request).await
+                inner.send(request).await
             }
         }),
         "default",
     );
-    let cleaner = Cleaner { client, jobs: frozen(&world.jobs).await, clock: Arc::new(SetClock::at(6000)), metrics: Arc::default() };
-    assert_eq!(cleaner.sync("default/late".into()).await.unwrap(), Again::No);
-    assert_eq!(world.deleted("late").len(), 1);
-    assert!(world.jobs.get("late").await.unwrap().metadata.deletion_timestamp.is_none());
+    let controller = TtlController { client, jobs: frozen_cache(&fixture.jobs).await, clock: Arc::new(ManualClock::new(6000)), metrics: Arc::default() };
+    assert_eq!(controller.sync("default/late".into()).await.unwrap(), Requeue::No);
+    assert_eq!(fixture.delete_requests("late").len(), 1);
+    assert!(fixture.jobs.get("late").await.unwrap().metadata.deletion_timestamp.is_none());
 }
 
-/// The cache shows an expired Job, the API server a raised TTL: the fresh read saves it.
+/// The cached Job has expired, but its TTL was raised on the server.
 #[tokio::test]
-async fn a_fresh_read_decides() {
-    let world = world(1000).await;
-    world.create("saved", json!(5000)).await;
-    world.finish("saved").await;
-    let raised = world.jobs.get("saved").await.unwrap();
-    let cache = frozen(&world.jobs).await;
+async fn confirms_expiry_with_fresh_read() {
+    let fixture = fixture(1000).await;
+    fixture.create("saved", json!(5000)).await;
+    fixture.finish("saved").await;
+    let raised = fixture.jobs.get("saved").await.unwrap();
+    let cache = frozen_cache(&fixture.jobs).await;
     assert_eq!(cache.get("default/saved").unwrap().metadata.resource_version, raised.metadata.resource_version);
-    let cleaner = Cleaner { client: world.client.clone(), jobs: cache, clock: Arc::new(SetClock::at(6000)), metrics: Arc::default() };
-    world.set_ttl("saved", json!(9000)).await;
-    assert_eq!(cleaner.sync("default/saved".into()).await.unwrap(), Again::After(Duration::from_secs(3000)));
-    world.set_ttl("saved", Value::Null).await;
-    assert_eq!(cleaner.sync("default/saved".into()).await.unwrap(), Again::No);
-    assert_eq!(world.deleted("saved"), [Value::Null; 0]);
-    // Another Job of that name is none of the cache's business.
-    world.jobs.delete("saved", &kube::api::DeleteParams::background()).await.unwrap();
-    world.gone(&world.jobs, "saved").await;
-    world.create("saved", json!(0)).await;
-    assert_eq!(cleaner.sync("default/saved".into()).await.unwrap(), Again::No);
-    assert!(world.jobs.get("saved").await.unwrap().metadata.deletion_timestamp.is_none());
+    let controller = TtlController { client: fixture.client.clone(), jobs: cache, clock: Arc::new(ManualClock::new(6000)), metrics: Arc::default() };
+    fixture.set_ttl("saved", json!(9000)).await;
+    assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::After(Duration::from_secs(3000)));
+    fixture.set_ttl("saved", Value::Null).await;
+    assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::No);
+    assert_eq!(fixture.delete_requests("saved"), [Value::Null; 0]);
+    // A recreated Job with the same name is left alone.
+    fixture.jobs.delete("saved", &kube::api::DeleteParams::background()).await.unwrap();
+    fixture.wait_for_deletion(&fixture.jobs, "saved").await;
+    fixture.create("saved", json!(0)).await;
+    assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::No);
+    assert!(fixture.jobs.get("saved").await.unwrap().metadata.deletion_timestamp.is_none());
 }

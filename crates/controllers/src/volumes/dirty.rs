@@ -1,7 +1,8 @@
-//! Which claims and volumes have to be looked at: those that have changed, and what a decision about them reads.
+//! Tracks which claims and volumes need reconciling.
 //!
-//! In: changes; the caches. Out: a part of all claims and volumes of which `reconcile::volumes` says what it would say of these among all.
-//! Never: all of them for one change: each Pod of a large Job may have a claim, and keeps it when it has ended.
+//! A change is expanded to the related objects, for which `piecework_reconcile::volumes` gives the
+//! same result as for the full set. This avoids full scans, since every Pod of a large Job may keep
+//! a claim.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,18 +17,18 @@ use piecework_client::{
 };
 
 use crate::{
-    informers::{BY_CLAIM_REFERENCE, Informers, NOBODY, claim_reference},
-    limits::UNSEEN_PERIOD,
-    worker::CATCH_UP,
+    informers::{BY_CLAIM_REFERENCE, Informers, UNCLAIMED, claim_reference},
+    limits::UNCACHED_RECHECK_PERIOD,
+    worker::CONFLICT_RETRY,
 };
 
-/// Index of claims by the volume that they name, or by [`NOBODY`].
+/// Index of claims by volume name, or by [`UNCLAIMED`] if they have none.
 const BY_VOLUME: &str = "volume";
 
-/// Where a look begins. The object need not be there any more.
+/// A starting point for reconciliation. The object may have been deleted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Concern {
-    /// "namespace/name".
+pub enum DirtyKey {
+    /// A claim's `namespace/name`.
     Claim(String),
     Volume(String),
     /// All claims that name no volume.
@@ -35,55 +36,63 @@ pub enum Concern {
     Everything,
 }
 
-impl Concern {
-    pub fn of_claim(delta: &Delta<PersistentVolumeClaim>) -> Vec<Concern> {
-        vec![Concern::Claim(object_key(&delta.object().metadata))]
+impl DirtyKey {
+    /// Returns the keys affected by a claim change.
+    pub fn for_claim(delta: &Delta<PersistentVolumeClaim>) -> Vec<DirtyKey> {
+        vec![DirtyKey::Claim(object_key(&delta.object().metadata))]
     }
 
-    pub fn of_volume(delta: &Delta<PersistentVolume>) -> Vec<Concern> {
-        let (old, new) = delta.sides();
-        // Any claim may get one that is nobody's, or may have chosen it in vain.
+    /// Returns the keys affected by a volume change.
+    pub fn for_volume(delta: &Delta<PersistentVolume>) -> Vec<DirtyKey> {
+        let (old, new) = delta.old_and_new();
+        // An unclaimed volume affects all unbound claims, which may bind it or may have lost a race
+        // for it.
         let claims = [old, new].into_iter().flatten().map(|volume| match claim_reference(volume) {
-            claim if claim == NOBODY => Concern::Unbound,
-            claim => Concern::Claim(claim),
+            claim if claim == UNCLAIMED => DirtyKey::Unbound,
+            claim => DirtyKey::Claim(claim),
         });
-        claims.chain([Concern::Volume(object_key(&delta.object().metadata))]).collect()
+        claims.chain([DirtyKey::Volume(object_key(&delta.object().metadata))]).collect()
     }
 }
 
-/// What waits for one worker, which takes all of it at once: of claims that want the same volume the oldest chooses first.
+/// Pending keys for a single worker. They are processed together, so that the oldest of several
+/// competing claims wins.
 #[derive(Clone)]
-pub struct Concerns {
-    waiting: Arc<Mutex<BTreeSet<Concern>>>,
+pub struct DirtySet {
+    pending: Arc<Mutex<BTreeSet<DirtyKey>>>,
     pub queue: Workqueue<()>,
 }
 
-impl Concerns {
+impl DirtySet {
+    /// Creates an empty set.
     pub fn new() -> Self {
-        Concerns { waiting: Arc::default(), queue: Workqueue::new(CATCH_UP) }
+        DirtySet { pending: Arc::default(), queue: Workqueue::new(CONFLICT_RETRY) }
     }
 
-    pub fn add(&self, concerns: impl IntoIterator<Item = Concern>) {
-        if self.keep(concerns) {
+    /// Adds keys and wakes the worker.
+    pub fn add(&self, keys: impl IntoIterator<Item = DirtyKey>) {
+        if self.defer(keys) {
             self.queue.add(());
         }
     }
 
-    /// For the next time, without waking the worker. Out: whether any are waiting.
-    pub fn keep(&self, concerns: impl IntoIterator<Item = Concern>) -> bool {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.extend(concerns);
-        !waiting.is_empty()
+    /// Adds keys without waking the worker. Returns `true` if any are pending.
+    pub fn defer(&self, keys: impl IntoIterator<Item = DirtyKey>) -> bool {
+        let mut pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        pending.extend(keys);
+        !pending.is_empty()
     }
 
-    /// For what a cache does not show yet. If that is deleted while the watch is broken, it never will, and no change brings us back.
-    pub fn look_again(&self, concerns: impl IntoIterator<Item = Concern>) {
-        self.keep(concerns);
-        self.queue.add_after((), UNSEEN_PERIOD);
+    /// Schedules a recheck that depends on an uncached object. If it is deleted while the watch is
+    /// down, no event arrives.
+    pub fn recheck_later(&self, keys: impl IntoIterator<Item = DirtyKey>) {
+        self.defer(keys);
+        self.queue.add_after((), UNCACHED_RECHECK_PERIOD);
     }
 
-    pub fn take(&self) -> BTreeSet<Concern> {
-        std::mem::take(&mut self.waiting.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Removes and returns all pending keys.
+    pub fn take(&self) -> BTreeSet<DirtyKey> {
+        std::mem::take(&mut self.pending.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -93,57 +102,59 @@ pub struct Storage {
     pub volumes: Cache<PersistentVolume>,
 }
 
-/// Some of them.
-pub struct Part {
+/// A set of related claims and volumes.
+pub struct Subset {
     pub claims: Vec<Arc<PersistentVolumeClaim>>,
     pub volumes: Vec<Arc<PersistentVolume>>,
 }
 
 impl Storage {
+    /// Registers the claim index and clones the cache handles.
     pub fn new(informers: &mut Informers) -> Self {
-        let named = |claim: &PersistentVolumeClaim| vec![volume_name(claim).unwrap_or(NOBODY).to_owned()];
-        informers.claims.informer.add_index(BY_VOLUME, named);
+        let index_values = |claim: &PersistentVolumeClaim| vec![volume_name(claim).unwrap_or(UNCLAIMED).to_owned()];
+        informers.claims.informer.add_index(BY_VOLUME, index_values);
         Storage { claims: informers.claims.cache.clone(), volumes: informers.volumes.cache.clone() }
     }
 
-    /// What is concerned, what these name or are named by, and so on.
-    pub fn around(&self, concerns: BTreeSet<Concern>) -> Part {
-        if concerns.contains(&Concern::Everything) {
-            return Part { claims: self.claims.list(), volumes: self.volumes.list() };
+    /// Returns the objects for `keys` and everything transitively linked to them.
+    pub fn related(&self, keys: BTreeSet<DirtyKey>) -> Subset {
+        if keys.contains(&DirtyKey::Everything) {
+            return Subset { claims: self.claims.list(), volumes: self.volumes.list() };
         }
         let (mut claims, mut volumes, mut seen) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
         let claims_of =
-            |volume: &str| self.claims.by_index(BY_VOLUME, volume).into_iter().map(|claim| Concern::Claim(object_key(&claim.metadata)));
+            |volume: &str| self.claims.by_index(BY_VOLUME, volume).into_iter().map(|claim| DirtyKey::Claim(object_key(&claim.metadata)));
         let volumes_of = |claim: &str| {
-            self.volumes.by_index(BY_CLAIM_REFERENCE, claim).into_iter().map(|volume| Concern::Volume(object_key(&volume.metadata)))
+            self.volumes.by_index(BY_CLAIM_REFERENCE, claim).into_iter().map(|volume| DirtyKey::Volume(object_key(&volume.metadata)))
         };
-        let (mut next, mut has_free): (Vec<Concern>, bool) = (concerns.into_iter().collect(), false);
-        while let Some(concern) = next.pop() {
-            if !seen.insert(concern.clone()) {
+        let (mut stack, mut has_free): (Vec<DirtyKey>, bool) = (keys.into_iter().collect(), false);
+        while let Some(dirty_key) = stack.pop() {
+            if !seen.insert(dirty_key.clone()) {
                 continue;
             }
-            match concern {
-                Concern::Claim(key) => {
+            match dirty_key {
+                DirtyKey::Claim(key) => {
                     let claim = self.claims.get(&key);
                     match claim.as_deref().map(volume_name) {
-                        Some(Some(name)) => next.push(Concern::Volume(name.to_owned())),
-                        // Before those that are set aside for it: one that moves meanwhile is not missed.
-                        Some(None) if !std::mem::replace(&mut has_free, true) => next.extend(volumes_of(NOBODY)),
+                        Some(Some(name)) => stack.push(DirtyKey::Volume(name.to_owned())),
+                        // Read unclaimed volumes before reserved ones, so that a concurrent
+                        // reservation is not missed.
+                        Some(None) if !std::mem::replace(&mut has_free, true) => stack.extend(volumes_of(UNCLAIMED)),
                         _ => {}
                     }
-                    next.extend(volumes_of(&key));
+                    stack.extend(volumes_of(&key));
                     claims.extend(claim.map(|claim| (key, claim)));
                 }
-                Concern::Volume(name) => {
+                DirtyKey::Volume(name) => {
                     let volume = self.volumes.get(&name);
-                    next.extend(claims_of(&name));
-                    next.extend(volume.as_deref().map(claim_reference).filter(|claim| claim != NOBODY).map(Concern::Claim));
+                    stack.extend(claims_of(&name));
+                    stack.extend(volume.as_deref().map(claim_reference).filter(|claim| claim != UNCLAIMED).map(DirtyKey::Claim));
                     volumes.extend(volume.map(|volume| (name, volume)));
                 }
-                Concern::Unbound => next.extend(claims_of(NOBODY)),
-                Concern::Everything => {}
+                DirtyKey::Unbound => stack.extend(claims_of(UNCLAIMED)),
+                DirtyKey::Everything => {}
             }
         }
-        Part { claims: claims.into_values().collect(), volumes: volumes.into_values().collect() }
+        Subset { claims: claims.into_values().collect(), volumes: volumes.into_values().collect() }
     }
 }

@@ -1,12 +1,12 @@
-//! Makes the claims of `ephemeral` volumes; the garbage collector takes them away with their Pods.
+//! Creates the claims for `ephemeral` volumes.
 //!
-//! In: Pods and claims. Out: claims, and an Event where one cannot be had. Never: a change of a claim that is there.
+//! Existing claims are left unchanged, and the garbage collector deletes them with their Pods.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::Client;
-use piecework_api::volume_binding::not_made_for;
+use piecework_api::volume_binding::ownership_error;
 use piecework_client::Api;
 use piecework_client::{
     clock::Clock,
@@ -21,70 +21,70 @@ use piecework_reconcile::volumes::ephemeral;
 use crate::{
     Tasks,
     informers::Informers,
-    worker::{Again, CATCH_UP, work},
-    writes::{self, namespace_terminating, said},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
+    writes::{self, is_namespace_terminating, error_message},
 };
 
-/// Index of Pods by `namespace/claim` of the claims that there should be for them.
-const BY_OWN_CLAIM: &str = "own claim";
-/// Name in Events, as upstream's.
+/// Index of Pods by the `namespace/name` of their ephemeral claims.
+const BY_EPHEMERAL_CLAIM: &str = "own claim";
+/// The Event source, as upstream.
 const COMPONENT: &str = "ephemeral_volume";
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, tasks: &mut Tasks) {
-    let queue: Workqueue<String> = Workqueue::new(CATCH_UP);
-    let own_claims = |pod: &Pod| -> Vec<String> { ephemeral::claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect() };
-    informers.pods.informer.add_index(BY_OWN_CLAIM, own_claims);
-    let added = queue.clone();
+    let queue: Workqueue<String> = Workqueue::new(CONFLICT_RETRY);
+    let claim_keys = |pod: &Pod| -> Vec<String> { ephemeral::claims(pod).iter().map(|claim| object_key(&claim.metadata)).collect() };
+    informers.pods.informer.add_index(BY_EPHEMERAL_CLAIM, claim_keys);
+    let handler_queue = queue.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-        if delta.sides().1.is_some_and(|pod| !own_claims(pod).is_empty()) {
-            added.add(object_key(&delta.object().metadata));
+        if delta.old_and_new().1.is_some_and(|pod| !claim_keys(pod).is_empty()) {
+            handler_queue.add(object_key(&delta.object().metadata));
         }
     });
-    // Also the claim of an earlier Pod of that name makes way so.
-    let (added, pods) = (queue.clone(), informers.pods.cache.clone());
+    // This also unblocks a Pod whose claim name was held by an earlier Pod of the same name.
+    let (handler_queue, pods) = (queue.clone(), informers.pods.cache.clone());
     informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| {
         if let Delta::Deleted(claim) = delta {
-            pods.by_index(BY_OWN_CLAIM, &object_key(&claim.metadata)).iter().for_each(|pod| added.add(object_key(&pod.metadata)));
+            pods.by_index(BY_EPHEMERAL_CLAIM, &object_key(&claim.metadata)).iter().for_each(|pod| handler_queue.add(object_key(&pod.metadata)));
         }
     });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
-    let shell = Shell { client: client.clone(), recorder, pods: informers.pods.cache.clone(), claims: informers.claims.cache.clone() };
+    let controller = EphemeralVolumeController { client: client.clone(), recorder, pods: informers.pods.cache.clone(), claims: informers.claims.cache.clone() };
     tasks.spawn(async move {
-        shell.pods.synced().await;
-        shell.claims.synced().await;
-        work(queue, "ephemeral volumes", |key| shell.sync(key)).await;
+        controller.pods.synced().await;
+        controller.claims.synced().await;
+        run_worker(queue, "ephemeral volumes", |key| controller.sync(key)).await;
     });
 }
 
-struct Shell {
+struct EphemeralVolumeController {
     client: Client,
     recorder: Recorder,
     pods: Cache<Pod>,
     claims: Cache<PersistentVolumeClaim>,
 }
 
-impl Shell {
-    async fn sync(&self, key: String) -> Result<Again, kube::Error> {
-        let Some(pod) = self.pods.get(&key) else { return Ok(Again::No) };
+impl EphemeralVolumeController {
+    async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
+        let Some(pod) = self.pods.get(&key) else { return Ok(Requeue::No) };
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
         for claim in ephemeral::claims(&pod) {
-            if let Some(present) = self.claims.get(&object_key(&claim.metadata)) {
-                not_made_for(&present, &pod).into_iter().for_each(|why| self.warn(&pod, why));
+            if let Some(existing) = self.claims.get(&object_key(&claim.metadata)) {
+                ownership_error(&existing, &pod).into_iter().for_each(|cause| self.warn(&pod, cause));
                 continue;
             }
-            match api.create(&writes::parameters(), &claim).await {
-                Err(error) if !is_already_exists(&error) && !namespace_terminating(&error) => {
-                    self.warn(&pod, format!("create PVC {}: {}", claim.metadata.name.unwrap_or_default(), said(&error)));
+            match api.create(&writes::post_params(), &claim).await {
+                Err(error) if !is_already_exists(&error) && !is_namespace_terminating(&error) => {
+                    self.warn(&pod, format!("create PVC {}: {}", claim.metadata.name.unwrap_or_default(), error_message(&error)));
                     return Err(error);
                 }
                 _ => {}
             }
         }
-        Ok(Again::No)
+        Ok(Requeue::No)
     }
 
-    fn warn(&self, pod: &Pod, why: String) {
-        let (object, message) = (object_reference(pod), format!("ephemeral volume: {why}"));
+    fn warn(&self, pod: &Pod, cause: String) {
+        let (object, message) = (object_reference(pod), format!("ephemeral volume: {cause}"));
         self.recorder.publish(EventNote { object, event_type: EventType::Warning, reason: "FailedBinding".to_owned(), message });
     }
 }

@@ -1,9 +1,11 @@
-//! The shell of claims and volumes, and the provisioner of the class `local`: directories on this machine.
+//! The PersistentVolume controller and the provisioner of the `local` class.
 //!
-//! In: claims, volumes, classes, nodes and the Pods that use claims. Out: the steps of `reconcile::volumes`, in the API and below the
-//! directory of volumes. With several servers, each makes volumes on its own machine while it leads.
-//! Never: a directory removed without asking the API server whether its claim is really gone and its volume as it was seen, or one outside
-//! the directory of volumes; the protection of a claim removed without asking it for Pods.
+//! Applies the steps planned by `piecework_reconcile::volumes`. Local volumes are directories on
+//! the host of the current leader.
+//!
+//! Destructive steps are confirmed with the API server first. A directory is removed only if it is
+//! inside the volume root, its claim is deleted and its volume is unchanged. A claim loses its
+//! protection only if no Pod uses it.
 
 mod dirty;
 pub(crate) mod ephemeral;
@@ -15,10 +17,10 @@ use crate::{
     Tasks,
     informers::Informers,
     limits,
-    worker::{Again, CATCH_UP, work},
+    worker::{Requeue, CONFLICT_RETRY, run_worker},
     writes::{self, FIELD_MANAGER},
 };
-use dirty::{Concern, Concerns, Part, Storage};
+use dirty::{DirtyKey, DirtySet, Subset, Storage};
 use futures::{StreamExt, TryFutureExt, stream};
 use k8s_openapi::api::{
     core::v1::{
@@ -41,7 +43,7 @@ use piecework_client::{
 };
 use piecework_reconcile::{
     ownership::ObjectRef,
-    volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, Usage, VOLUME_PROTECTION, World},
+    volumes::{self, DEFAULT_CLASS, PROVISIONER, Step, Usage, VOLUME_PROTECTION, StorageSnapshot},
 };
 use piecework_scheduler::claims;
 use serde_json::{Value, json};
@@ -53,118 +55,120 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Index of Pods that have not ended by [`in_use::keys_of_pod`].
+/// Index of non-terminal Pods by [`in_use::pod_keys`].
 const BY_CLAIM: &str = "claim";
-/// The same of Pods on nodes, also the thousands of a large Job that have ended: it counts only whether there is one.
+/// Like [`BY_CLAIM`], for all bound Pods. It includes finished Pods and can be large, so only test
+/// for existence.
 const BY_HELD_CLAIM: &str = "held claim";
-/// Name in Events, as upstream's.
+/// The Event source, as upstream.
 const COMPONENT: &str = "persistentvolume-controller";
 /// Mode of a new volume: containers may run as any user.
 const VOLUME_MODE: u32 = 0o777;
 
-/// The machine that holds the volumes of the class `local`.
+/// The host that stores volumes of the `local` class.
 #[derive(Debug, Clone)]
 pub struct HostVolumes {
-    /// It need not exist yet.
+    /// The volume root, created on demand.
     pub directory: PathBuf,
-    /// Name of its Node: Pods with such a volume run there.
+    /// The host's Node name. Pods that use its volumes are scheduled there.
     pub node: String,
 }
 
 pub(crate) fn start(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>, tasks: &mut Tasks) {
-    let shell = Arc::new(Shell::new(informers, client, clock, host));
-    let changed = shell.changed.clone();
-    informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| changed.add(Concern::of_claim(delta)));
-    let changed = shell.changed.clone();
-    informers.volumes.informer.add_handler(move |delta: &Delta<PersistentVolume>| changed.add(Concern::of_volume(delta)));
-    let changed = shell.changed.clone();
-    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| changed.add([Concern::Unbound]));
-    let changed = shell.changed.clone();
+    let controller = Arc::new(VolumeController::new(informers, client, clock, host));
+    let dirty = controller.dirty.clone();
+    informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| dirty.add(DirtyKey::for_claim(delta)));
+    let dirty = controller.dirty.clone();
+    informers.volumes.informer.add_handler(move |delta: &Delta<PersistentVolume>| dirty.add(DirtyKey::for_volume(delta)));
+    let dirty = controller.dirty.clone();
+    informers.storage_classes.informer.add_handler(move |_: &Delta<StorageClass>| dirty.add([DirtyKey::Unbound]));
+    let dirty = controller.dirty.clone();
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| match delta {
         Delta::Updated { old, new } if old.metadata.labels == new.metadata.labels => {}
-        _ => changed.add([Concern::Everything]),
+        _ => dirty.add([DirtyKey::Everything]),
     });
-    let changed = shell.changed.clone();
+    let dirty = controller.dirty.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
-        if concerns_claims(delta) {
-            changed.add(claims::keys(delta.object()).map(Concern::Claim));
+        if affects_claim_usage(delta) {
+            dirty.add(claims::keys(delta.object()).map(DirtyKey::Claim));
         }
     });
-    let eraser = shell.clone();
-    tasks.spawn(async move { work(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await });
+    let eraser = controller.clone();
+    tasks.spawn(async move { run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await });
     tasks.spawn(async move {
-        shell.synced().await;
-        // Once, however many tries that takes: whoever deletes it afterwards means it.
-        let once: Workqueue<()> = Workqueue::new(CATCH_UP);
-        if shell.host.is_some() {
+        controller.synced().await;
+        // Retry until the class is created once. A later deletion is deliberate.
+        let once: Workqueue<()> = Workqueue::new(CONFLICT_RETRY);
+        if controller.host.is_some() {
             once.add(());
         }
         tokio::join!(
-            work(once, "the default storage class", |()| shell.make_class().map_ok(|()| Again::No)),
-            work(shell.changed.queue.clone(), "volumes", |()| shell.sync()),
-            shell.tell_again()
+            run_worker(once, "default storage class", |()| controller.ensure_default_class().map_ok(|()| Requeue::No)),
+            run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync()),
+            controller.repeat_events()
         );
     });
 }
 
-/// Whether a claim may be used now that was not, or the other way round.
-fn concerns_claims(delta: &Delta<Pod>) -> bool {
-    let (old, new) = delta.sides();
-    claims::names(delta.object()).next().is_some() && old.map(|pod| usage_of(pod)) != new.map(|pod| usage_of(pod))
+/// Returns `true` if the change affects how the Pod uses its claims.
+fn affects_claim_usage(delta: &Delta<Pod>) -> bool {
+    let (old, new) = delta.old_and_new();
+    claims::names(delta.object()).next().is_some() && old.map(|pod| claim_usage(pod)) != new.map(|pod| claim_usage(pod))
 }
 
-fn usage_of(pod: &Pod) -> Usage {
+fn claim_usage(pod: &Pod) -> Usage {
     let node = pod::node(pod).map(str::to_owned);
-    let held = node.is_some();
-    if pod::has_ended(pod) {
-        return Usage { held, ..Usage::default() };
+    let has_scheduled_pod = node.is_some();
+    if pod::has_terminated(pod) {
+        return Usage { has_scheduled_pod, ..Usage::default() };
     }
-    let refused = node.is_none() && pod::condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False");
-    Usage { held, wanted: true, node, waiting: pod.metadata.name.iter().filter(|_| refused).cloned().collect() }
+    let is_unschedulable = node.is_none() && pod::condition(pod, "PodScheduled").is_some_and(|condition| condition.status == "False");
+    Usage { has_scheduled_pod, has_active_pod: true, node, waiting: pod.metadata.name.iter().filter(|_| is_unschedulable).cloned().collect() }
 }
 
-/// What has to be looked at for the step to be planned again.
-fn subject(step: &Step) -> Vec<Concern> {
+/// Returns the keys to mark dirty so that `step` is planned again.
+fn dirty_keys(step: &Step) -> Vec<DirtyKey> {
     match step {
-        // It may be that a claim has chosen it.
-        Step::PatchVolume { volume, .. } => vec![Concern::Volume(volume.name.clone()), Concern::Unbound],
+        // An unbound claim may have selected this volume.
+        Step::PatchVolume { volume, .. } => vec![DirtyKey::Volume(volume.name.clone()), DirtyKey::Unbound],
         Step::VolumeStatus { volume, .. } | Step::Erase { volume, .. } | Step::Release { volume, .. } => {
-            vec![Concern::Volume(volume.name.clone())]
+            vec![DirtyKey::Volume(volume.name.clone())]
         }
         Step::PatchClaim { claim, .. }
         | Step::Unprotect { claim, .. }
         | Step::ClaimStatus { claim, .. }
         | Step::Provision { claim, .. }
-        | Step::Tell { claim, .. } => {
-            vec![Concern::Claim(key_of(claim))]
+        | Step::EmitEvent { claim, .. } => {
+            vec![DirtyKey::Claim(claim_key(claim))]
         }
     }
 }
 
-fn key_of(claim: &ObjectRef) -> String {
+fn claim_key(claim: &ObjectRef) -> String {
     format!("{}/{}", claim.namespace, claim.name)
 }
 
-fn only_on(node: &str) -> VolumeNodeAffinity {
-    let here = NodeSelectorRequirement { key: "kubernetes.io/hostname".into(), operator: "In".into(), values: Some(vec![node.to_owned()]) };
-    let term = NodeSelectorTerm { match_expressions: Some(vec![here]), ..NodeSelectorTerm::default() };
+fn node_affinity(node: &str) -> VolumeNodeAffinity {
+    let requirement = NodeSelectorRequirement { key: "kubernetes.io/hostname".into(), operator: "In".into(), values: Some(vec![node.to_owned()]) };
+    let term = NodeSelectorTerm { match_expressions: Some(vec![requirement]), ..NodeSelectorTerm::default() };
     VolumeNodeAffinity { required: Some(NodeSelector { node_selector_terms: vec![term] }) }
 }
 
-/// Removes the directory of a volume; one that is gone already is fine.
+/// Removes a volume's directory. A missing directory is not an error.
 async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
     let remove = {
         let (directory, path) = (host.directory.clone(), path.to_owned());
         move || {
-            if !is_in(&directory, &path) {
-                // Where an earlier data directory was, there may be nothing left.
+            if !is_direct_child(&directory, &path) {
+                // The path may belong to a former data directory that no longer exists.
                 if !path.try_exists()? {
                     return Ok(());
                 }
-                return Err(io::Error::other(format!("is not in {}, so it is not removed", directory.display())));
+                return Err(io::Error::other(format!("cannot remove a directory outside the volume root {}", directory.display())));
             }
             let removed = piecework_fs::remove_tree(&path);
-            // The volume goes next, durably: a directory that a loss of power brought back would be nobody's.
+            // Sync before the volume object is deleted, so that a power loss cannot leave an
+            // orphaned directory.
             std::fs::File::open(&directory)?.sync_all().and(removed)
         }
     };
@@ -174,28 +178,31 @@ async fn erase(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
     }
 }
 
-/// Whether the path is of something in this directory, also by way of a link that was left where the data directory has been.
-fn is_in(directory: &Path, path: &Path) -> bool {
-    let is_directory = |above: &Path| {
-        above == directory || above.canonicalize().is_ok_and(|above| directory.canonicalize().is_ok_and(|directory| above == directory))
+/// Returns `true` if `path` is directly inside `directory`, even through a symlink left by moving
+/// the data directory.
+fn is_direct_child(directory: &Path, path: &Path) -> bool {
+    let is_directory = |parent: &Path| {
+        parent == directory || parent.canonicalize().is_ok_and(|parent| directory.canonicalize().is_ok_and(|directory| parent == directory))
     };
     path.file_name().is_some() && path.parent().is_some_and(is_directory)
 }
 
-struct Shell {
+struct VolumeController {
     client: Client,
     recorder: Recorder,
-    /// None: this server has no machine for volumes of its own; claims and volumes are bound, protected and released all the same.
+    /// `None` disables local provisioning. Claims and volumes are still bound, protected and
+    /// released.
     host: Option<HostVolumes>,
     storage: Storage,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
     pods: Cache<Pod>,
     /// The last Event of each claim, by "namespace/name".
-    told: Mutex<BTreeMap<String, String>>,
-    changed: Concerns,
-    /// Volumes to erase. A worker of its own does it: millions of files take long, and Pods wait for what is bound and made.
-    erasures: Concerns,
+    last_events: Mutex<BTreeMap<String, String>>,
+    dirty: DirtySet,
+    /// Volumes to erase. A separate worker keeps slow deletions from delaying binding and
+    /// provisioning.
+    erasures: DirtySet,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -204,16 +211,16 @@ enum StepError {
     Request(#[from] kube::Error),
     #[error("{path}: {source}")]
     Directory { path: PathBuf, source: io::Error },
-    #[error("the cache does not show a claim yet")]
-    UnseenClaim,
+    #[error("the claim is not in the cache yet")]
+    UncachedClaim,
 }
 
-impl Shell {
+impl VolumeController {
     fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>, host: Option<HostVolumes>) -> Self {
-        let claims_if = |pod: &Pod, indexed: bool| if indexed { in_use::keys_of_pod(pod) } else { Vec::new() };
-        informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_ended(pod)));
+        let claims_if = |pod: &Pod, indexed: bool| if indexed { in_use::pod_keys(pod) } else { Vec::new() };
+        informers.pods.informer.add_index(BY_CLAIM, move |pod: &Pod| claims_if(pod, !pod::has_terminated(pod)));
         informers.pods.informer.add_index(BY_HELD_CLAIM, move |pod: &Pod| claims_if(pod, pod::node(pod).is_some()));
-        Shell {
+        VolumeController {
             client: client.clone(),
             recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
             host,
@@ -221,9 +228,9 @@ impl Shell {
             classes: informers.storage_classes.cache.clone(),
             nodes: informers.nodes.cache.clone(),
             pods: informers.pods.cache.clone(),
-            told: Mutex::default(),
-            changed: Concerns::new(),
-            erasures: Concerns::new(),
+            last_events: Mutex::default(),
+            dirty: DirtySet::new(),
+            erasures: DirtySet::new(),
         }
     }
 
@@ -235,94 +242,95 @@ impl Shell {
         self.nodes.synced().await;
     }
 
-    async fn sync(&self) -> Result<Again, StepError> {
-        let (planned, mut steps) = (self.plan(self.changed.take()), Vec::new());
-        let in_use = in_use::now(&self.client, &planned).await;
-        let may_be_used = |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&key_of(claim))) {
-            (Ok(used), Some(claim)) => in_use::keys_of_claim(&claim).iter().any(|key| used.contains(key)),
+    async fn sync(&self) -> Result<Requeue, StepError> {
+        let (planned, mut steps) = (self.plan(self.dirty.take()), Vec::new());
+        let in_use = in_use::fetch_used_keys(&self.client, &planned).await;
+        let may_be_used = |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&claim_key(claim))) {
+            (Ok(used), Some(claim)) => in_use::claim_keys(&claim).iter().any(|key| used.contains(key)),
             (used, _) => used.is_err(),
         };
         for step in planned {
             match step {
-                Step::Erase { .. } => self.erasures.add(subject(&step)),
-                Step::Unprotect { ref claim, .. } if may_be_used(claim) => self.changed.look_again(subject(&step)),
-                step => steps.push(self.try_take(step, &self.changed)),
+                Step::Erase { .. } => self.erasures.add(dirty_keys(&step)),
+                Step::Unprotect { ref claim, .. } if may_be_used(claim) => self.dirty.recheck_later(dirty_keys(&step)),
+                step => steps.push(self.apply_or_requeue(step, &self.dirty)),
             }
         }
-        // Together: each waits for a sync.
-        writes::each(steps).await?;
+        // Apply concurrently, because each write waits for an fsync.
+        writes::run_all(steps).await?;
         in_use?;
-        Ok(Again::No)
+        Ok(Requeue::No)
     }
 
-    /// Events expire, and why a claim waits is said nowhere else.
-    async fn tell_again(&self) {
+    /// Periodically repeats claim Events, which expire and are the only record of why a claim is
+    /// pending.
+    async fn repeat_events(&self) {
         loop {
             tokio::time::sleep(limits::CLAIM_EVENT_PERIOD).await;
-            let told = std::mem::take(&mut *self.told());
-            self.changed.add(told.into_keys().map(Concern::Claim));
+            let last_events = std::mem::take(&mut *self.last_events());
+            self.dirty.add(last_events.into_keys().map(DirtyKey::Claim));
         }
     }
 
-    async fn erase_all(&self) -> Result<Again, StepError> {
+    async fn erase_all(&self) -> Result<Requeue, StepError> {
         let erasures = self.plan(self.erasures.take()).into_iter().filter(|step| matches!(step, Step::Erase { .. }));
-        let erasures: Vec<_> = erasures.map(|step| self.try_take(step, &self.erasures)).collect();
-        let outcomes: Vec<_> = stream::iter(erasures).buffer_unordered(limits::ERASURES).collect().await;
-        outcomes.into_iter().collect::<Result<(), _>>().map(|()| Again::No)
+        let erasures: Vec<_> = erasures.map(|step| self.apply_or_requeue(step, &self.erasures)).collect();
+        let outcomes: Vec<_> = stream::iter(erasures).buffer_unordered(limits::MAX_CONCURRENT_VOLUME_DELETES).collect().await;
+        outcomes.into_iter().collect::<Result<(), _>>().map(|()| Requeue::No)
     }
 
-    fn plan(&self, concerns: BTreeSet<Concern>) -> Vec<Step> {
-        for concern in &concerns {
-            if let Concern::Claim(key) = concern
+    fn plan(&self, dirty: BTreeSet<DirtyKey>) -> Vec<Step> {
+        for dirty_key in &dirty {
+            if let DirtyKey::Claim(key) = dirty_key
                 && self.storage.claims.get(key).is_none()
             {
-                self.told().remove(key);
+                self.last_events().remove(key);
             }
         }
-        let (Part { claims, volumes }, classes, nodes) = (self.storage.around(concerns), self.classes.list(), self.nodes.list());
+        let (Subset { claims, volumes }, classes, nodes) = (self.storage.related(dirty), self.classes.list(), self.nodes.list());
         let mut usage = BTreeMap::new();
         for claim in &claims {
-            let of = ObjectRef::of(&claim.metadata);
-            let keys = in_use::keys_of_claim(claim);
-            let mut all = Usage { held: keys.iter().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
+            let claim_ref = ObjectRef::from_meta(&claim.metadata);
+            let keys = in_use::claim_keys(claim);
+            let mut total = Usage { has_scheduled_pod: keys.iter().any(|key| self.pods.any_by_index(BY_HELD_CLAIM, key)), ..Usage::default() };
             for pod in keys.iter().flat_map(|key| self.pods.by_index(BY_CLAIM, key)) {
-                let one = usage_of(&pod);
-                all.held |= one.held;
-                all.wanted |= one.wanted;
-                all.node = all.node.or(one.node);
-                all.waiting.extend(one.waiting);
+                let pod_usage = claim_usage(&pod);
+                total.has_scheduled_pod |= pod_usage.has_scheduled_pod;
+                total.has_active_pod |= pod_usage.has_active_pod;
+                total.node = total.node.or(pod_usage.node);
+                total.waiting.extend(pod_usage.waiting);
             }
-            usage.insert((of.namespace, of.name), all);
+            usage.insert((claim_ref.namespace, claim_ref.name), total);
         }
         let host = self.host.as_ref().map(|host| host.node.as_str());
-        volumes::reconcile(&World { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host, usage: &usage })
+        volumes::reconcile(&StorageSnapshot { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host, usage: &usage })
     }
 
-    /// What has failed is kept in `again`.
-    async fn try_take(&self, step: Step, again: &Concerns) -> Result<(), StepError> {
-        let subject = subject(&step);
-        match self.take(step).await {
-            // The cache is behind: the change that made it so brings us back.
+    /// Applies a step, adding its keys to `retry_set` if it fails.
+    async fn apply_or_requeue(&self, step: Step, retry_set: &DirtySet) -> Result<(), StepError> {
+        let dirty_keys = dirty_keys(&step);
+        match self.apply(step).await {
+            // The cache is stale, and its update triggers another sync.
             Err(StepError::Request(error)) if is_conflict(&error) || is_not_found(&error) || is_already_exists(&error) => Ok(()),
-            Err(StepError::UnseenClaim) => {
-                again.look_again(subject);
+            Err(StepError::UncachedClaim) => {
+                retry_set.recheck_later(dirty_keys);
                 Ok(())
             }
             Err(error) => {
-                again.keep(subject);
+                retry_set.defer(dirty_keys);
                 Err(error)
             }
             Ok(()) => Ok(()),
         }
     }
 
-    fn told(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last_events(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, String>> {
+        self.last_events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn take(&self, step: Step) -> Result<(), StepError> {
+    async fn apply(&self, step: Step) -> Result<(), StepError> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
-        let claims = |of: &ObjectRef| -> Api<PersistentVolumeClaim> { Api::namespaced(self.client.clone(), &of.namespace) };
+        let claims = |claim_ref: &ObjectRef| -> Api<PersistentVolumeClaim> { Api::namespaced(self.client.clone(), &claim_ref.namespace) };
         match step {
             Step::PatchVolume { volume, patch: document } => {
                 patch(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
@@ -330,13 +338,13 @@ impl Shell {
             Step::PatchClaim { claim, patch: document } | Step::Unprotect { claim, patch: document } => {
                 patch(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
             }
-            Step::VolumeStatus { volume, status } => self.volume_status(&volume, status).await?,
+            Step::VolumeStatus { volume, status } => self.patch_volume_status(&volume, status).await?,
             Step::ClaimStatus { claim, status } => {
                 let lost = status["phase"] == "Lost";
                 let document = json!({"metadata": {"resourceVersion": claim.resource_version}, "status": status});
                 patch_status(&claims(&claim), &claim.name, FIELD_MANAGER, &Patch::Merge(document)).await?;
                 if lost {
-                    self.tell(
+                    self.publish_event(
                         &claim,
                         true,
                         "ClaimLost",
@@ -349,82 +357,84 @@ impl Shell {
                     self.provision(host, &claim, *volume).await?;
                 }
             }
-            Step::Release { volume, status, of } => {
-                self.confirm_gone(&of).await?;
-                self.volume_status(&volume, status).await?;
+            Step::Release { volume, status, claim_ref } => {
+                self.confirm_claim_deleted(&claim_ref).await?;
+                self.patch_volume_status(&volume, status).await?;
             }
-            Step::Erase { volume, path, of } => {
-                self.confirm_gone(&of).await?;
-                // Only as it was seen: others may have been erased since, and somebody may have said meanwhile that it is to be kept.
-                self.volume_status(&volume, json!({"phase": "Released"})).await?;
-                // The directory of another machine is removed when that machine's controllers work.
-                let affinity = self.storage.volumes.get(&volume.name).and_then(|known| known.spec.as_ref()?.node_affinity.clone());
-                if let Some(host) = self.host.as_ref().filter(|host| affinity == Some(only_on(&host.node))) {
+            Step::Erase { volume, path, claim_ref } => {
+                self.confirm_claim_deleted(&claim_ref).await?;
+                // This conditional write fails if the reclaim policy changed while the step was
+                // queued.
+                self.patch_volume_status(&volume, json!({"phase": "Released"})).await?;
+                // A directory on another host is removed when that host is the leader.
+                let affinity = self.storage.volumes.get(&volume.name).and_then(|cached| cached.spec.as_ref()?.node_affinity.clone());
+                if let Some(host) = self.host.as_ref().filter(|host| affinity == Some(node_affinity(&host.node))) {
                     erase(host, Path::new(&path)).await?;
                     writes::delete(&volumes, &volume, PropagationPolicy::Background).await?;
-                    // Last: it keeps a volume that somebody deleted while its directory was in use.
+                    // Remove the finalizer last, so that a deleted volume outlives its directory.
                     writes::remove_finalizer(&volumes, &volume, VOLUME_PROTECTION, false).await?;
                 }
             }
-            Step::Tell { claim, warning, reason, message } => self.tell(&claim, warning, reason, message),
+            Step::EmitEvent { claim, warning, reason, message } => self.publish_event(&claim, warning, reason, message),
         }
         Ok(())
     }
 
-    async fn volume_status(&self, volume: &ObjectRef, status: Value) -> Result<(), kube::Error> {
+    async fn patch_volume_status(&self, volume: &ObjectRef, status: Value) -> Result<(), kube::Error> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         let document = json!({"metadata": {"uid": volume.uid, "resourceVersion": volume.resource_version}, "status": status});
         patch_status(&volumes, &volume.name, FIELD_MANAGER, &Patch::Merge(document)).await.map(drop)
     }
 
-    async fn confirm_gone(&self, of: &ObjectReference) -> Result<(), StepError> {
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), of.namespace.as_deref().unwrap_or_default());
-        let found = find(&claims, of.name.as_deref().unwrap_or_default()).await?;
-        if found.is_some_and(|found| found.metadata.uid == of.uid) { Err(StepError::UnseenClaim) } else { Ok(()) }
+    async fn confirm_claim_deleted(&self, claim_ref: &ObjectReference) -> Result<(), StepError> {
+        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), claim_ref.namespace.as_deref().unwrap_or_default());
+        let found = find(&claims, claim_ref.name.as_deref().unwrap_or_default()).await?;
+        if found.is_some_and(|found| found.metadata.uid == claim_ref.uid) { Err(StepError::UncachedClaim) } else { Ok(()) }
     }
 
     async fn provision(&self, host: &HostVolumes, claim: &ObjectRef, mut volume: PersistentVolume) -> Result<(), StepError> {
         let name = volume.metadata.name.clone().unwrap_or_default();
         let path = host.directory.join(&name);
-        let make = {
+        let create = {
             let path = path.clone();
             move || {
                 std::fs::create_dir_all(&path)?;
                 std::fs::set_permissions(&path, std::fs::Permissions::from_mode(VOLUME_MODE))?;
-                // Nobody makes it again, and the volume that names it will be durable.
+                // The directory must be as durable as the volume object, because it is never
+                // recreated.
                 path.ancestors().take(3).try_for_each(|directory| std::fs::File::open(directory)?.sync_all())
             }
         };
-        if let Err(source) = tokio::task::spawn_blocking(make).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
+        if let Err(source) = tokio::task::spawn_blocking(create).await.unwrap_or_else(|error| Err(io::Error::other(error))) {
             let class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref()).unwrap_or_default();
             let message = format!("failed to provision volume with StorageClass {class:?}: {}: {source}", path.display());
-            self.tell(claim, true, "ProvisioningFailed", message);
+            self.publish_event(claim, true, "ProvisioningFailed", message);
             return Err(StepError::Directory { path, source });
         }
         if let Some(spec) = volume.spec.as_mut() {
-            spec.node_affinity = Some(only_on(&host.node));
+            spec.node_affinity = Some(node_affinity(&host.node));
             if let Some(source) = spec.host_path.as_mut() {
                 source.path = path.display().to_string();
             }
         }
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
-        api.create(&writes::parameters(), &volume).await?;
-        self.tell(claim, false, "ProvisioningSucceeded", format!("Successfully provisioned volume {name} using {PROVISIONER}"));
+        api.create(&writes::post_params(), &volume).await?;
+        self.publish_event(claim, false, "ProvisioningSucceeded", format!("Successfully provisioned volume {name} using {PROVISIONER}"));
         Ok(())
     }
 
-    fn tell(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
-        let (key, text) = (key_of(claim), format!("{} {reason}: {message}", claim.uid));
+    fn publish_event(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
+        let (key, text) = (claim_key(claim), format!("{} {reason}: {message}", claim.uid));
         let Some(object) = self.storage.claims.get(&key) else { return };
-        if self.told().insert(key, text.clone()).as_ref() == Some(&text) {
+        if self.last_events().insert(key, text.clone()).as_ref() == Some(&text) {
             return;
         }
         let event_type = if warning { EventType::Warning } else { EventType::Normal };
         self.recorder.publish(EventNote { object: object_reference(&*object), event_type, reason: reason.to_owned(), message });
     }
 
-    /// The class that makes directories here, the default unless somebody says otherwise. One that is there stays as it is.
-    async fn make_class(&self) -> Result<(), kube::Error> {
+    /// Creates the `local` class as the default StorageClass, unless it exists.
+    async fn ensure_default_class(&self) -> Result<(), kube::Error> {
         let class = StorageClass {
             metadata: kube::core::ObjectMeta {
                 name: Some(DEFAULT_CLASS.into()),
@@ -440,7 +450,7 @@ impl Shell {
         if api.get_opt(DEFAULT_CLASS).await?.is_some() {
             return Ok(());
         }
-        match api.create(&writes::parameters(), &class).await {
+        match api.create(&writes::post_params(), &class).await {
             Err(error) if !is_already_exists(&error) => Err(error),
             _ => Ok(()),
         }

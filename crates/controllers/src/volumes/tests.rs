@@ -1,4 +1,4 @@
-//! The shell of claims and volumes against a real API server.
+//! Volume controller tests against an in-process API server.
 
 #![allow(clippy::unwrap_used)]
 use super::*;
@@ -6,50 +6,50 @@ use crate::job::applier_tests::api_server;
 use piecework_client::clock::SystemClock;
 use piecework_reconcile::volumes::PROVISIONED_BY;
 
-/// Two are to be erased. Then somebody saves one of them, which the caches do not show yet.
+/// One of two released volumes is switched to `Retain` while the caches are stale.
 #[tokio::test]
-async fn what_is_to_be_kept_after_all_is_not_erased() {
+async fn does_not_erase_volume_switched_to_retain() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
-    let place = tempfile::tempdir().unwrap();
-    let at = |name: &str| place.path().join(name);
+    let root = tempfile::tempdir().unwrap();
+    let in_root = |name: &str| root.path().join(name);
     let api: Api<PersistentVolume> = Api::all(client.clone());
     for name in ["kept", "erased"] {
-        std::fs::create_dir(at(name)).unwrap();
+        std::fs::create_dir(in_root(name)).unwrap();
         let spec = json!({
             "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "persistentVolumeReclaimPolicy": "Delete",
-            "hostPath": {"path": at(name)}, "nodeAffinity": only_on("n"),
+            "hostPath": {"path": in_root(name)}, "nodeAffinity": node_affinity("n"),
             "claimRef": {"namespace": "default", "name": "gone", "uid": "1"},
         });
         let volume = json!({"metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}}, "spec": spec});
-        api.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
+        api.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     }
-    let host = HostVolumes { directory: place.path().to_owned(), node: "n".into() };
+    let host = HostVolumes { directory: root.path().to_owned(), node: "n".into() };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
-    let shell = Shell::new(&mut informers, &client, &clock, Some(host));
+    let controller = VolumeController::new(&mut informers, &client, &clock, Some(host));
     informers.run(&mut tasks);
-    shell.synced().await;
-    // The caches stand still from now on.
+    controller.synced().await;
+    // Freeze the caches.
     drop(tasks);
     let keep = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
     patch(&api, "kept", "test", &keep).await.unwrap();
-    shell.changed.add([Concern::Everything]);
-    shell.sync().await.unwrap();
-    assert!(at("kept").exists() && at("erased").exists(), "other claims would wait for it");
-    shell.erase_all().await.unwrap();
-    assert!(at("kept").exists() && !at("erased").exists());
+    controller.dirty.add([DirtyKey::Everything]);
+    controller.sync().await.unwrap();
+    assert!(in_root("kept").exists() && in_root("erased").exists(), "the main worker should not erase volumes");
+    controller.erase_all().await.unwrap();
+    assert!(in_root("kept").exists() && !in_root("erased").exists());
     assert!(api.get_opt("erased").await.unwrap().is_none() && api.get_opt("kept").await.unwrap().is_some());
 }
 
 #[test]
-fn only_what_is_in_the_directory_of_volumes_is_removed() {
-    let place = tempfile::tempdir().unwrap();
-    let at = |name: &str| place.path().join(name);
-    std::fs::create_dir_all(at("new/volumes/pvc-1")).unwrap();
-    std::os::unix::fs::symlink(at("new"), at("old")).unwrap();
+fn only_children_of_volume_root_are_removable() {
+    let root = tempfile::tempdir().unwrap();
+    let in_root = |name: &str| root.path().join(name);
+    std::fs::create_dir_all(in_root("new/volumes/pvc-1")).unwrap();
+    std::os::unix::fs::symlink(in_root("new"), in_root("old")).unwrap();
     // The data directory was moved from `old` to `new`.
-    for (path, wanted) in [
+    for (path, expected) in [
         ("new/volumes/pvc-1", true),
         ("old/volumes/pvc-1", true),
         ("new/volumes/gone", true),
@@ -58,28 +58,28 @@ fn only_what_is_in_the_directory_of_volumes_is_removed() {
         ("new/volumes/pvc-1/below", false),
         ("never/volumes/pvc-1", false),
     ] {
-        assert_eq!(is_in(&at("new/volumes"), &at(path)), wanted, "{path}");
+        assert_eq!(is_direct_child(&in_root("new/volumes"), &in_root(path)), expected, "{path}");
     }
 }
 
 #[test]
-fn the_end_of_a_pod_concerns_its_claims_and_so_does_its_removal() {
+fn pod_completion_and_deletion_affect_claim_usage() {
     let pod = |phase: &str, volumes: Value| -> Arc<Pod> {
         let spec = json!({"nodeName": "n", "containers": [], "volumes": volumes});
         Arc::new(piecework_codec::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap())
     };
     let claims = || json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-    let (running, over, other) = (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
-    assert!(concerns_claims(&Delta::Updated { old: running.clone(), new: over.clone() }));
-    assert!(concerns_claims(&Delta::Deleted(running.clone())) && concerns_claims(&Delta::Added(running.clone())));
-    assert!(concerns_claims(&Delta::Deleted(over.clone())) && usage_of(&over).held && !usage_of(&over).wanted);
-    assert!(!concerns_claims(&Delta::Updated { old: running.clone(), new: running }));
-    assert!(!concerns_claims(&Delta::Updated { old: other, new: pod("Succeeded", json!([])) }));
+    let (running, finished, other) = (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
+    assert!(affects_claim_usage(&Delta::Updated { old: running.clone(), new: finished.clone() }));
+    assert!(affects_claim_usage(&Delta::Deleted(running.clone())) && affects_claim_usage(&Delta::Added(running.clone())));
+    assert!(affects_claim_usage(&Delta::Deleted(finished.clone())) && claim_usage(&finished).has_scheduled_pod && !claim_usage(&finished).has_active_pod);
+    assert!(!affects_claim_usage(&Delta::Updated { old: running.clone(), new: running }));
+    assert!(!affects_claim_usage(&Delta::Updated { old: other, new: pod("Succeeded", json!([])) }));
 }
 
-/// A part with what a decision reads is decided as it is among all.
+/// Planning a subset of related objects agrees with planning all of them.
 #[tokio::test]
-async fn a_change_is_looked_at_with_what_belongs_to_it() {
+async fn expands_dirty_keys_to_related_objects() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let (claims, volumes) =
@@ -88,77 +88,77 @@ async fn a_change_is_looked_at_with_what_belongs_to_it() {
     for (name, volume) in [("a", Some("va")), ("rival", Some("va")), ("b", Some("vb")), ("open", None), ("served", None)] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}, "volumeName": volume});
         let claim = json!({"metadata": {"name": name}, "spec": spec});
-        claims.create(&writes::parameters(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
+        claims.create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
     }
-    // (volume, the claim that it is set aside for)
+    // (volume, the claim it is reserved for)
     for (name, claim) in [("va", Some("a")), ("vb", Some("b")), ("free", None), ("made", Some("served")), ("left", Some("gone"))] {
         let claim = claim.map(|name| json!({"namespace": "default", "name": name}));
         let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": claim});
         let volume = json!({"metadata": {"name": name}, "spec": spec});
-        volumes.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
+        volumes.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
-    let shell = Shell::new(&mut informers, &client, &clock, None);
+    let controller = VolumeController::new(&mut informers, &client, &clock, None);
     informers.run(&mut tasks);
-    shell.synced().await;
-    let all = shell.plan([Concern::Everything].into());
-    let claim = |name: &str| Concern::Claim(format!("default/{name}"));
-    for (concern, expected) in [
+    controller.synced().await;
+    let all = controller.plan([DirtyKey::Everything].into());
+    let claim = |name: &str| DirtyKey::Claim(format!("default/{name}"));
+    for (key, expected) in [
         (claim("b"), "b vb"),
         (claim("rival"), "a rival va"),
-        (Concern::Volume("va".into()), "a rival va"),
+        (DirtyKey::Volume("va".into()), "a rival va"),
         (claim("gone"), "left"),
         (claim("open"), "open free"),
-        (Concern::Volume("made".into()), "served free made"),
-        (Concern::Unbound, "open served free made"),
-        (Concern::Volume("gone".into()), ""),
+        (DirtyKey::Volume("made".into()), "served free made"),
+        (DirtyKey::Unbound, "open served free made"),
+        (DirtyKey::Volume("gone".into()), ""),
     ] {
-        let part = shell.storage.around([concern.clone()].into());
-        let found = part.claims.iter().map(|claim| &claim.metadata).chain(part.volumes.iter().map(|volume| &volume.metadata));
-        assert_eq!(found.filter_map(|found| found.name.as_deref()).collect::<Vec<_>>().join(" "), expected, "{concern:?}");
-        let steps = shell.plan([concern.clone()].into());
-        assert!(steps.iter().all(|step| all.contains(step)), "{concern:?}: {steps:?}");
+        let subset = controller.storage.related([key.clone()].into());
+        let found = subset.claims.iter().map(|claim| &claim.metadata).chain(subset.volumes.iter().map(|volume| &volume.metadata));
+        assert_eq!(found.filter_map(|found| found.name.as_deref()).collect::<Vec<_>>().join(" "), expected, "{key:?}");
+        let steps = controller.plan([key.clone()].into());
+        assert!(steps.iter().all(|step| all.contains(step)), "{key:?}: {steps:?}");
     }
 }
 
 #[tokio::test]
-async fn the_volume_of_a_claim_that_the_cache_never_showed_is_released() {
+async fn releases_volume_of_uncached_claim() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let (claims, volumes) =
         (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<PersistentVolume>::all(client.clone()));
     let claim = json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}});
-    let claim = claims.create(&writes::parameters(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
-    let of = json!({"namespace": "default", "name": "c", "uid": claim.metadata.uid});
-    let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": of});
+    let claim = claims.create(&writes::post_params(), &piecework_codec::from_value(claim).unwrap()).await.unwrap();
+    let claim_ref = json!({"namespace": "default", "name": "c", "uid": claim.metadata.uid});
+    let spec = json!({"capacity": {"storage": "1"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}, "claimRef": claim_ref});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec});
-    volumes.create(&writes::parameters(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
+    volumes.create(&writes::post_params(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
-    let shell = Shell::new(&mut informers, &client, &clock, None);
+    let controller = VolumeController::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.volumes.informer.run());
-    shell.storage.volumes.synced().await;
+    controller.storage.volumes.synced().await;
     let phase_after_sync = async || {
-        shell.sync().await.unwrap();
+        controller.sync().await.unwrap();
         volumes.get("v").await.unwrap().status.unwrap().phase.unwrap()
     };
-    shell.changed.keep([Concern::Everything]);
+    controller.dirty.defer([DirtyKey::Everything]);
     assert_eq!(phase_after_sync().await, "Pending");
     patch(&claims, "c", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}}))).await.unwrap();
     claims.delete("c", &Default::default()).await.unwrap();
-    shell.changed.queue.get().await;
+    controller.dirty.queue.get().await;
     assert_eq!(phase_after_sync().await, "Released");
 }
 
 #[tokio::test]
-async fn a_claim_stays_for_a_pod_that_the_cache_does_not_show() {
+async fn protects_claim_used_by_uncached_pod() {
     let (router, _directory) = api_server().await;
     let client = Client::new(router, "default");
     let (claims, pods) = (Api::<PersistentVolumeClaim>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client.clone()));
     for name in ["used", "unused"] {
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});
         claims
-            .create(&writes::parameters(), &piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
+            .create(&writes::post_params(), &piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap())
             .await
             .unwrap();
         claims.delete(name, &Default::default()).await.unwrap();
@@ -166,18 +166,18 @@ async fn a_claim_stays_for_a_pod_that_the_cache_does_not_show() {
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "used"}}]);
     let pod =
         json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [{"name": "c", "image": "i"}], "volumes": volumes}});
-    pods.create(&writes::parameters(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
+    pods.create(&writes::post_params(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) = (Arc::new(SystemClock), Informers::new(&client));
-    let shell = Shell::new(&mut informers, &client, &clock, None);
+    let controller = VolumeController::new(&mut informers, &client, &clock, None);
     tokio::spawn(informers.claims.informer.run());
-    shell.storage.claims.synced().await;
-    let left_after_sync = async || {
-        shell.sync().await.unwrap();
+    controller.storage.claims.synced().await;
+    let remaining_after_sync = async || {
+        controller.sync().await.unwrap();
         claims.list(&Default::default()).await.unwrap().into_iter().filter_map(|claim| claim.metadata.name).collect::<Vec<_>>().join(" ")
     };
-    shell.changed.keep([Concern::Everything]);
-    assert_eq!(left_after_sync().await, "used");
+    controller.dirty.defer([DirtyKey::Everything]);
+    assert_eq!(remaining_after_sync().await, "used");
     pods.delete("p", &kube::api::DeleteParams::default().grace_period(0)).await.unwrap();
-    shell.changed.queue.get().await;
-    assert_eq!(left_after_sync().await, "");
+    controller.dirty.queue.get().await;
+    assert_eq!(remaining_after_sync().await, "");
 }

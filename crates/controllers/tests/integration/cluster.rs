@@ -1,4 +1,4 @@
-//! One API server, all controllers, one scripted node agent.
+//! A test cluster with an API server, all controllers and a scripted node agent.
 
 use axum::{
     Router,
@@ -31,38 +31,39 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 use tower::ServiceExt;
 
-/// A test that waits longer than this has failed.
-pub const PATIENCE: Duration = Duration::from_secs(30);
-/// Annotation of a Pod: the exit codes of its containers' runs; without it the Pod runs until it is deleted.
-pub const EXIT: &str = "test/exit";
-/// A node whose agent never says anything: its Pods stay as they are.
+/// Timeout for every wait in these tests.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The Pod annotation that sets its exit code. Without it, the Pod runs until it is deleted.
+pub const EXIT_CODE_ANNOTATION: &str = "test/exit";
+/// A node without an agent, whose Pods never change status.
 pub const SILENT_NODE: &str = "silent";
 
-pub struct Cluster {
+pub struct TestCluster {
     pub client: Client,
     router: Router,
-    /// What the controllers use; may be faulty.
+    /// The controllers' client, which may inject faults.
     controllers_client: Client,
     controllers: JoinSet<()>,
-    /// What the controllers have counted, over restarts.
+    /// Preserved across controller restarts.
     pub metrics: Arc<Metrics>,
     _agent: JoinSet<()>,
     _directory: tempfile::TempDir,
 }
 
-impl Cluster {
-    pub async fn start() -> Cluster {
-        Cluster::start_with(None).await
+impl TestCluster {
+    pub async fn start() -> TestCluster {
+        TestCluster::start_with(None).await
     }
 
-    /// Every so many writes of the controllers fail, in turn before and after they took effect.
-    pub async fn with_faults(every: usize) -> Cluster {
-        let cluster = Cluster::start_with(Some(every)).await;
+    /// Fails one in `every` controller writes, alternating between before and after it takes
+    /// effect.
+    pub async fn with_faults(every: usize) -> TestCluster {
+        let cluster = TestCluster::start_with(Some(every)).await;
         cluster.add_node("node-1", "8").await;
         cluster
     }
 
-    async fn start_with(faults: Option<usize>) -> Cluster {
+    async fn start_with(faults: Option<usize>) -> TestCluster {
         let directory = tempfile::tempdir().unwrap();
         let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
         let pki = Pki::open(directory.path()).unwrap();
@@ -74,10 +75,10 @@ impl Cluster {
         let admin = Identity::new("admin", &["system:masters"]);
         let router = server.in_process(admin);
         let client = Client::new(router.clone(), "default");
-        let controllers_client = faults.map_or_else(|| client.clone(), |every| Client::new(faulty(router.clone(), every), "default"));
+        let controllers_client = faults.map_or_else(|| client.clone(), |every| Client::new(inject_faults(router.clone(), every), "default"));
         let mut agents = JoinSet::new();
-        agents.spawn(agent(client.clone()));
-        let mut cluster = Cluster {
+        agents.spawn(run_agent(client.clone()));
+        let mut cluster = TestCluster {
             client,
             router,
             controllers_client,
@@ -90,39 +91,40 @@ impl Cluster {
         cluster
     }
 
-    /// Kills them wherever they are.
+    /// Aborts the controllers immediately.
     pub fn stop_controllers(&mut self) {
         self.controllers = JoinSet::new();
     }
 
     pub fn restart_controllers(&mut self) {
         self.stop_controllers();
-        // No delay between retries: the delays are tested in the pure crate.
+        // Disable backoff, which is tested in `piecework-reconcile`.
         let options =
             piecework_controllers::Options { job_backoff_cap: Duration::ZERO, metrics: self.metrics.clone(), ..Default::default() };
         self.controllers.spawn(piecework_controllers::run(self.controllers_client.clone(), Arc::new(SystemClock), options));
     }
 
-    /// From now on requests of the controllers for this path get 504, and have no effect yet. Out: each time that happens.
-    pub fn time_out(&mut self, path: &'static str) -> mpsc::UnboundedReceiver<()> {
-        let (router, (happened, heard)) = (self.router.clone(), mpsc::unbounded_channel());
+    /// Fails controller requests for `path` with 504 without applying them. The receiver gets one
+    /// message per request.
+    pub fn inject_timeouts(&mut self, path: &'static str) -> mpsc::UnboundedReceiver<()> {
+        let (router, (sender, receiver)) = (self.router.clone(), mpsc::unbounded_channel());
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (router, happened) = (router.clone(), happened.clone());
+            let (router, sender) = (router.clone(), sender.clone());
             async move {
                 if request.uri().path() != path {
                     return router.oneshot(request.map(axum::body::Body::new)).await;
                 }
-                let _ = happened.send(());
+                let _ = sender.send(());
                 Ok(StatusCode::GATEWAY_TIMEOUT.into_response())
             }
         });
         self.controllers_client = Client::new(service, "default");
         self.restart_controllers();
-        heard
+        receiver
     }
 
-    pub async fn with_node() -> Cluster {
-        let cluster = Cluster::start().await;
+    pub async fn with_node() -> TestCluster {
+        let cluster = TestCluster::start().await;
         cluster.add_node("node-1", "8").await;
         cluster
     }
@@ -149,32 +151,32 @@ impl Cluster {
         self.jobs().create(&PostParams::default(), &piecework_codec::from_value(job).unwrap()).await.unwrap()
     }
 
-    /// Waits until the Job looks as wanted.
-    pub async fn job_when(&self, name: &str, wanted: impl Fn(&Job) -> bool) -> Job {
-        object_when(&self.jobs(), name, wanted).await
+    /// Waits until the Job satisfies `condition`.
+    pub async fn wait_for_job(&self, name: &str, condition: impl Fn(&Job) -> bool) -> Job {
+        wait_for_object(&self.jobs(), name, condition).await
     }
 
-    /// Waits until the list of Pods looks as wanted.
-    pub async fn pods_when(&self, wanted: impl Fn(&[Pod]) -> bool) -> Vec<Pod> {
-        let found = list_when(&self.pods(), |pods: &BTreeMap<String, Pod>| wanted(&pods.values().cloned().collect::<Vec<_>>())).await;
+    /// Waits until the Pods satisfy `condition`.
+    pub async fn wait_for_pods(&self, condition: impl Fn(&[Pod]) -> bool) -> Vec<Pod> {
+        let found = wait_for_list(&self.pods(), |pods: &BTreeMap<String, Pod>| condition(&pods.values().cloned().collect::<Vec<_>>())).await;
         found.into_values().collect()
     }
 
-    /// Waits for an Event with this reason; its message.
-    pub async fn told(&self, reason: &str) -> String {
+    /// Waits for an Event with this reason and returns its message.
+    pub async fn wait_for_event(&self, reason: &str) -> String {
         let events: Api<Event> = Api::namespaced(self.client.clone(), "default");
-        let with = |event: &Event| event.reason.as_deref() == Some(reason);
-        let found = list_when(&events, |events: &BTreeMap<String, Event>| events.values().any(with)).await;
-        found.into_values().find(with).and_then(|event| event.message).unwrap()
+        let has_reason = |event: &Event| event.reason.as_deref() == Some(reason);
+        let found = wait_for_list(&events, |events: &BTreeMap<String, Event>| events.values().any(has_reason)).await;
+        found.into_values().find(has_reason).and_then(|event| event.message).unwrap()
     }
 }
 
-/// `pi` with one container; `more` is merged into the spec.
-pub fn job(name: &str, exit: Option<i32>, more: Value) -> Value {
-    let annotations = exit.map(|code| json!({EXIT: code.to_string()})).unwrap_or(json!({}));
+/// Builds a single-container Job. `overrides` is merged into its spec.
+pub fn job(name: &str, exit: Option<i32>, overrides: Value) -> Value {
+    let annotations = exit.map(|code| json!({EXIT_CODE_ANNOTATION: code.to_string()})).unwrap_or(json!({}));
     let mut job = json!({"metadata": {"name": name}, "spec": {"template": {"metadata": {"annotations": annotations},
         "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "perl"}]}}}});
-    for (key, value) in more.as_object().into_iter().flatten() {
+    for (key, value) in overrides.as_object().into_iter().flatten() {
         job["spec"][key] = value.clone();
     }
     job
@@ -191,20 +193,20 @@ pub fn conditions(job: &Job) -> Vec<String> {
         .collect()
 }
 
-pub fn finished(job: &Job) -> bool {
+pub fn is_finished(job: &Job) -> bool {
     conditions(job).iter().any(|condition| condition == "Complete" || condition == "Failed")
 }
 
-pub async fn object_when<K>(api: &Api<K>, name: &str, wanted: impl Fn(&K) -> bool) -> K
+pub async fn wait_for_object<K>(api: &Api<K>, name: &str, condition: impl Fn(&K) -> bool) -> K
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
-    let mut found = list_when(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&wanted)).await;
+    let mut found = wait_for_list(api, |all: &BTreeMap<String, K>| all.get(name).is_some_and(&condition)).await;
     found.remove(name).unwrap()
 }
 
-/// List and watch until the collection looks as wanted.
-pub async fn list_when<K>(api: &Api<K>, wanted: impl Fn(&BTreeMap<String, K>) -> bool) -> BTreeMap<String, K>
+/// Lists and watches until the collection satisfies `condition`.
+pub async fn wait_for_list<K>(api: &Api<K>, condition: impl Fn(&BTreeMap<String, K>) -> bool) -> BTreeMap<String, K>
 where
     K: Resource<DynamicType = ()> + Clone + Debug + Codec,
 {
@@ -213,9 +215,9 @@ where
     let mut all: BTreeMap<String, K> = list.items.into_iter().map(|object| (name(&object), object)).collect();
     let version = list.metadata.resource_version.unwrap();
     let mut changes = std::pin::pin!(api.watch(&WatchParams::default(), &version).await.unwrap());
-    while !wanted(&all) {
-        let change = tokio::time::timeout(PATIENCE, changes.try_next()).await;
-        match change.unwrap_or_else(|_| panic!("still waiting: {all:#?}")).unwrap() {
+    while !condition(&all) {
+        let change = tokio::time::timeout(TIMEOUT, changes.try_next()).await;
+        match change.unwrap_or_else(|_| panic!("timed out waiting for the condition: {all:#?}")).unwrap() {
             Some(WatchEvent::Added(object) | WatchEvent::Modified(object)) => drop(all.insert(name(&object), object)),
             Some(WatchEvent::Deleted(object)) => drop(all.remove(&name(&object))),
             Some(WatchEvent::Bookmark(_)) => {}
@@ -225,8 +227,8 @@ where
     all
 }
 
-/// Starts every Pod bound to any node, ends it as its annotation says, and stops what is deleted.
-async fn agent(client: Client) {
+/// Starts bound Pods, finishes them with their annotated exit code, and terminates deleted ones.
+async fn run_agent(client: Client) {
     let (mut informer, _cache) = Informer::<Pod>::new(Api::all(client.clone()), ListParams::default());
     let (sender, mut changed) = mpsc::unbounded_channel();
     informer.add_handler(move |delta: &Delta<Pod>| {
@@ -239,18 +241,18 @@ async fn agent(client: Client) {
         informer.run().await;
     });
     while let Some(pod) = changed.recv().await {
-        step(&client, &pod).await;
+        advance_pod(&client, &pod).await;
     }
 }
 
-async fn step(client: &Client, pod: &Pod) {
+async fn advance_pod(client: &Client, pod: &Pod) {
     if matches!(pod.spec.as_ref().unwrap().node_name.as_deref(), None | Some(SILENT_NODE)) {
         return;
     }
     let name = pod.metadata.name.as_deref().unwrap();
     let api: Api<Pod> = Api::namespaced(client.clone(), pod.metadata.namespace.as_deref().unwrap());
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-    let exit = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(EXIT)).map(|code| code.parse::<i32>().unwrap());
+    let exit = pod.metadata.annotations.as_ref().and_then(|annotations| annotations.get(EXIT_CODE_ANNOTATION)).map(|code| code.parse::<i32>().unwrap());
     let deleting = pod.metadata.deletion_timestamp.is_some();
     let status = match (phase, deleting, exit) {
         ("Succeeded" | "Failed", true, _) => {
@@ -261,17 +263,17 @@ async fn step(client: &Client, pod: &Pod) {
             return;
         }
         ("Succeeded" | "Failed", false, _) => return,
-        (_, true, _) => ended(143),
+        (_, true, _) => terminal_status(143),
         ("Pending", false, _) => json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}],
             "containerStatuses": [status("running", json!({"startedAt": "2026-01-01T00:00:00Z"}), true)]}),
-        (_, false, Some(code)) => ended(code),
+        (_, false, Some(code)) => terminal_status(code),
         (_, false, None) => return,
     };
-    // A Pod that is gone meanwhile needs nothing.
+    // The Pod may have been deleted.
     let _ = patch_status::<Pod>(&api, name, "agent", &Patch::Strategic(json!({"status": status}))).await;
 }
 
-fn ended(code: i32) -> Value {
+fn terminal_status(code: i32) -> Value {
     let reason = if code == 0 { "Completed" } else { "Error" };
     let terminated = json!({"exitCode": code, "reason": reason, "startedAt": "2026-01-01T00:00:00Z", "finishedAt": "2026-01-01T00:00:01Z"});
     json!({"phase": if code == 0 { "Succeeded" } else { "Failed" }, "conditions": [{"type": "Ready", "status": "False"}],
@@ -282,7 +284,7 @@ fn status(state: &str, detail: Value, ready: bool) -> Value {
     json!({"name": "c", "image": "perl", "imageID": "", "ready": ready, "restartCount": 0, "state": {"$patch": "replace", state: detail}})
 }
 
-fn faulty(
+fn inject_faults(
     router: Router,
     every: usize,
 ) -> impl tower::Service<Request<kube::client::Body>, Response = Response, Error = std::convert::Infallible, Future: Send> + Clone {
@@ -294,10 +296,10 @@ fn faulty(
             let number = if request.method() == Method::GET || event { 1 } else { writes.fetch_add(1, Ordering::Relaxed) + 1 };
             let fails = number.is_multiple_of(every);
             if fails && (number / every).is_multiple_of(2) {
-                return Ok((StatusCode::SERVICE_UNAVAILABLE, "refused").into_response());
+                return Ok((StatusCode::SERVICE_UNAVAILABLE, "injected failure").into_response());
             }
-            let answer = router.oneshot(request.map(axum::body::Body::new)).await?;
-            Ok(if fails { (StatusCode::INTERNAL_SERVER_ERROR, "the answer was lost").into_response() } else { answer })
+            let response = router.oneshot(request.map(axum::body::Body::new)).await?;
+            Ok(if fails { (StatusCode::INTERNAL_SERVER_ERROR, "response lost").into_response() } else { response })
         }
     })
 }

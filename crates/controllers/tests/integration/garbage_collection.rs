@@ -1,6 +1,6 @@
-//! Deletion with its cascades, and namespaces.
+//! Tests for cascading deletion and namespace cleanup.
 
-use crate::cluster::{Cluster, PATIENCE, finished, job, list_when, object_when};
+use crate::cluster::{TestCluster, TIMEOUT, is_finished, job, wait_for_list, wait_for_object};
 use futures::TryStreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::{
@@ -12,76 +12,76 @@ use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::{Value, json};
 
-fn running(pods: &[Pod], count: usize) -> bool {
+fn has_running(pods: &[Pod], count: usize) -> bool {
     pods.iter().filter(|pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))).count() == count
 }
 
-async fn gone(cluster: &Cluster, name: &str) {
-    list_when(&cluster.jobs(), |jobs| !jobs.contains_key(name)).await;
+async fn wait_for_job_deletion(cluster: &TestCluster, name: &str) {
+    wait_for_list(&cluster.jobs(), |jobs| !jobs.contains_key(name)).await;
 }
 
 #[tokio::test]
-async fn background_deletion_takes_running_pods_along() {
-    let cluster = Cluster::with_node().await;
+async fn background_deletion_deletes_running_pods() {
+    let cluster = TestCluster::with_node().await;
     cluster.create_job(job("a", None, json!({"parallelism": 3, "completions": 3}))).await;
-    cluster.pods_when(|pods| running(pods, 3)).await;
+    cluster.wait_for_pods(|pods| has_running(pods, 3)).await;
     cluster.jobs().delete("a", &DeleteParams::background()).await.unwrap();
-    gone(&cluster, "a").await;
-    cluster.pods_when(|pods| pods.is_empty()).await;
+    wait_for_job_deletion(&cluster, "a").await;
+    cluster.wait_for_pods(|pods| pods.is_empty()).await;
 }
 
 #[tokio::test]
 async fn foreground_deletion_waits_for_the_pods() {
-    let cluster = Cluster::with_node().await;
+    let cluster = TestCluster::with_node().await;
     cluster.create_job(job("a", None, json!({"parallelism": 2, "completions": 2}))).await;
-    cluster.pods_when(|pods| running(pods, 2)).await;
+    cluster.wait_for_pods(|pods| has_running(pods, 2)).await;
     cluster.jobs().delete("a", &DeleteParams::foreground()).await.unwrap();
-    gone(&cluster, "a").await;
-    assert!(cluster.pods_when(|_| true).await.is_empty(), "the Job went last");
+    wait_for_job_deletion(&cluster, "a").await;
+    assert!(cluster.wait_for_pods(|_| true).await.is_empty(), "the Pods should be deleted before the Job");
 }
 
 #[tokio::test]
-async fn orphans_stay_and_a_new_job_adopts_them() {
-    let cluster = Cluster::with_node().await;
+async fn new_job_adopts_orphaned_pods() {
+    let cluster = TestCluster::with_node().await;
     let old = cluster.create_job(job("old", None, json!({}))).await;
-    cluster.pods_when(|pods| running(pods, 1)).await;
+    cluster.wait_for_pods(|pods| has_running(pods, 1)).await;
     cluster.jobs().delete("old", &DeleteParams::orphan()).await.unwrap();
-    gone(&cluster, "old").await;
-    let free = |pod: &Pod| {
+    wait_for_job_deletion(&cluster, "old").await;
+    let is_orphaned = |pod: &Pod| {
         controller(&pod.metadata).is_none()
             && !has_finalizer(&pod.metadata, TRACKING_FINALIZER)
             && pod.metadata.deletion_timestamp.is_none()
     };
-    let pods = cluster.pods_when(|pods| pods.len() == 1 && free(&pods[0])).await;
+    let pods = cluster.wait_for_pods(|pods| pods.len() == 1 && is_orphaned(&pods[0])).await;
     let spec = old.spec.unwrap();
     let labels = spec.template.metadata.unwrap().labels;
     let mut new = job("new", None, json!({"manualSelector": true, "selector": spec.selector}));
     new["spec"]["template"]["metadata"]["labels"] = json!(labels);
     cluster.create_job(new).await;
     let name = pods[0].metadata.name.clone().unwrap();
-    let adopted = object_when(&cluster.pods(), &name, |pod| controller(&pod.metadata).is_some_and(|owner| owner.name == "new")).await;
+    let adopted = wait_for_object(&cluster.pods(), &name, |pod| controller(&pod.metadata).is_some_and(|owner| owner.name == "new")).await;
     assert!(has_finalizer(&adopted.metadata, TRACKING_FINALIZER));
-    cluster.job_when("new", |job| job.status.as_ref().is_some_and(|status| status.active == Some(1))).await;
-    assert_eq!(cluster.pods_when(|_| true).await.len(), 1);
+    cluster.wait_for_job("new", |job| job.status.as_ref().is_some_and(|status| status.active == Some(1))).await;
+    assert_eq!(cluster.wait_for_pods(|_| true).await.len(), 1);
 }
 
 #[tokio::test]
 async fn deleting_pods_of_a_finished_job_changes_nothing() {
-    let cluster = Cluster::with_node().await;
+    let cluster = TestCluster::with_node().await;
     cluster.create_job(job("a", Some(0), json!({}))).await;
-    let before = cluster.job_when("a", finished).await;
-    let pod = cluster.pods_when(|pods| pods.len() == 1).await.remove(0);
+    let before = cluster.wait_for_job("a", is_finished).await;
+    let pod = cluster.wait_for_pods(|pods| pods.len() == 1).await.remove(0);
     cluster.pods().delete(pod.metadata.name.as_ref().unwrap(), &DeleteParams::default()).await.unwrap();
-    cluster.pods_when(|pods| pods.is_empty()).await;
+    cluster.wait_for_pods(|pods| pods.is_empty()).await;
     // A second Job completes after the first one saw the deletion, in the same queue.
     cluster.create_job(job("b", Some(0), json!({}))).await;
-    cluster.job_when("b", finished).await;
+    cluster.wait_for_job("b", is_finished).await;
     assert_eq!(cluster.jobs().get("a").await.unwrap(), before);
 }
 
 #[tokio::test]
-async fn a_namespace_is_emptied() {
-    let cluster = Cluster::with_node().await;
+async fn deleting_namespace_deletes_its_contents() {
+    let cluster = TestCluster::with_node().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
@@ -90,13 +90,13 @@ async fn a_namespace_is_emptied() {
         .await
         .unwrap();
     let pods: Api<Pod> = Api::namespaced(cluster.client.clone(), "work");
-    list_when(&pods, |pods| running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
+    wait_for_list(&pods, |pods| has_running(&pods.values().cloned().collect::<Vec<_>>(), 2)).await;
     let roles: Api<k8s_openapi::api::rbac::v1::Role> = Api::namespaced(cluster.client.clone(), "work");
     for name in ["read only", "who?", "a#b"] {
         roles.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
     }
     namespaces.delete("work", &DeleteParams::default()).await.unwrap();
-    list_when(&namespaces, |all| !all.contains_key("work")).await;
+    wait_for_list(&namespaces, |all| !all.contains_key("work")).await;
     assert!(pods.list(&Default::default()).await.unwrap().items.is_empty());
     assert!(jobs.list(&Default::default()).await.unwrap().items.is_empty());
 }
@@ -135,31 +135,33 @@ fn samples() -> Vec<(&'static str, &'static str, Value)> {
     ]
 }
 
-async fn until_gone(api: &Api<DynamicObject>, name: &str) {
-    let only = format!("metadata.name={name}");
-    let list = api.list(&ListParams::default().fields(&only)).await.unwrap();
+async fn wait_for_deletion(api: &Api<DynamicObject>, name: &str) {
+    let selector = format!("metadata.name={name}");
+    let list = api.list(&ListParams::default().fields(&selector)).await.unwrap();
     if list.items.is_empty() {
         return;
     }
-    let from = list.metadata.resource_version.unwrap();
-    let mut changes = std::pin::pin!(api.watch(&WatchParams::default().fields(&only), &from).await.unwrap());
+    let version = list.metadata.resource_version.unwrap();
+    let mut changes = std::pin::pin!(api.watch(&WatchParams::default().fields(&selector), &version).await.unwrap());
     loop {
-        let change = tokio::time::timeout(PATIENCE, changes.try_next()).await;
-        let change = change.unwrap_or_else(|_| panic!("still there: {:?}", list.items));
+        let change = tokio::time::timeout(TIMEOUT, changes.try_next()).await;
+        let change = change.unwrap_or_else(|_| panic!("timed out waiting for deletion: {:?}", list.items));
         if let Some(WatchEvent::Deleted(_)) = change.unwrap() {
             return;
         }
     }
 }
 
-/// Foreground and orphaning leave a finalizer that only the garbage collector removes: it must know every kind.
+/// Foreground and orphan deletion add a finalizer that only the garbage collector removes, so it
+/// must watch every kind.
 #[tokio::test]
-async fn objects_of_every_kind_go_with_every_policy() {
-    let cluster = Cluster::start().await;
-    // An Event of the newer group is the same object; a certificate request needs a key, and is followed like any kind without a type here.
-    let apart = [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
+async fn deletes_every_kind_with_every_policy() {
+    let cluster = TestCluster::start().await;
+    // `events.k8s.io` is an alias of core Events. A CSR would need a key, and is watched like any
+    // other untyped kind.
+    let excluded = [("events.k8s.io", "Event"), ("certificates.k8s.io", "CertificateSigningRequest")];
     let samples = samples();
-    assert_eq!(samples.len() + apart.len(), kinds::kinds().len());
+    assert_eq!(samples.len() + excluded.len(), kinds::kinds().len());
     for (policy, parameters) in [("foreground", DeleteParams::foreground()), ("orphan", DeleteParams::orphan())] {
         for (api_version, kind_name, body) in &samples {
             let kind = kinds::by_kind(api_version, kind_name).unwrap();
@@ -178,14 +180,14 @@ async fn objects_of_every_kind_go_with_every_policy() {
             object["metadata"] = json!({"name": policy});
             api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap()).await.unwrap();
             api.delete(policy, &parameters).await.unwrap();
-            until_gone(&api, policy).await;
+            wait_for_deletion(&api, policy).await;
         }
     }
 }
 
 #[tokio::test]
-async fn owners_in_a_circle_go_together() {
-    let cluster = Cluster::start().await;
+async fn deletes_ownership_cycle() {
+    let cluster = TestCluster::start().await;
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let create = async |name: &str| {
         let object = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
@@ -200,15 +202,15 @@ async fn owners_in_a_circle_go_together() {
         api.replace(&name, &PostParams::default(), &owned).await.unwrap();
     }
     api.delete("one", &DeleteParams::foreground()).await.unwrap();
-    list_when(&api, |all| !all.contains_key("one") && !all.contains_key("other")).await;
+    wait_for_list(&api, |all| !all.contains_key("one") && !all.contains_key("other")).await;
 }
 
 #[tokio::test]
-async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
-    let mut cluster = Cluster::start().await;
+async fn cycles_and_invalid_references_do_not_block_deletion() {
+    let mut cluster = TestCluster::start().await;
     cluster.stop_controllers();
     let api: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
-    // (object, its owner, the kind that it takes that for)
+    // (object, owner, kind in the reference)
     let rows = [("a", "b", "ConfigMap"), ("b", "a", "ConfigMap"), ("own", "own", "ConfigMap"), ("mistaken", "own", "Map")];
     for (name, ..) in rows {
         api.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap()).await.unwrap();
@@ -224,43 +226,43 @@ async fn no_deletion_waits_for_itself_or_for_who_does_not_name_it() {
         api.delete(name, &DeleteParams::foreground()).await.unwrap();
     }
     cluster.restart_controllers();
-    list_when(&api, |all| ["a", "b", "own"].iter().all(|name| !all.contains_key(*name))).await;
+    wait_for_list(&api, |all| ["a", "b", "own"].iter().all(|name| !all.contains_key(*name))).await;
 }
 
-/// spec/api.md 6.6: such an owner counts as absent, and whoever wrote the reference is told.
+/// spec/api.md 6.6: such an owner counts as absent, and a warning is published.
 #[tokio::test]
-async fn an_owner_in_another_namespace_is_none() {
-    let cluster = Cluster::start().await;
+async fn cross_namespace_owner_is_absent() {
+    let cluster = TestCluster::start().await;
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     let namespace = piecework_codec::from_value(json!({"metadata": {"name": "work"}})).unwrap();
     namespaces.create(&PostParams::default(), &namespace).await.unwrap();
-    let there: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "work");
+    let other_namespace: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "work");
     let owner =
-        there.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
-    let here: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
+        other_namespace.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
+    let default_namespace: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
     let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
-    here.create(&PostParams::default(), &owned).await.unwrap();
-    list_when(&here, |all| !all.contains_key("owned")).await;
-    assert!(cluster.told("OwnerRefInvalidNamespace").await.ends_with("does not exist in namespace \"default\""));
+    default_namespace.create(&PostParams::default(), &owned).await.unwrap();
+    wait_for_list(&default_namespace, |all| !all.contains_key("owned")).await;
+    assert!(cluster.wait_for_event("OwnerRefInvalidNamespace").await.ends_with("does not exist in namespace \"default\""));
 }
 
 #[tokio::test]
-async fn an_object_without_a_namespace_has_no_owner_in_one() {
-    let cluster = Cluster::start().await;
+async fn warns_about_namespaced_owner_of_cluster_object() {
+    let cluster = TestCluster::start().await;
     let owners: Api<ConfigMap> = Api::default_namespaced(cluster.client.clone());
     let owner =
         owners.create(&PostParams::default(), &piecework_codec::from_value(json!({"metadata": {"name": "owner"}})).unwrap()).await.unwrap();
     let uid = owner.metadata.uid.unwrap();
-    // When this one is gone, the collector has seen the owner, too.
+    // Once this object is collected, the owner is in the collector's cache.
     let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
     let later = piecework_codec::from_value(json!({"metadata": {"name": "later", "ownerReferences": [absent]}})).unwrap();
     owners.create(&PostParams::default(), &later).await.unwrap();
-    list_when(&owners, |all| !all.contains_key("later")).await;
+    wait_for_list(&owners, |all| !all.contains_key("later")).await;
     let reference = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid});
     let owned = piecework_codec::from_value(json!({"metadata": {"name": "owned", "ownerReferences": [reference]}})).unwrap();
     let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
     namespaces.create(&PostParams::default(), &owned).await.unwrap();
     let expected = format!("ownerRef [v1/ConfigMap, namespace: , name: owner, uid: {uid}] does not exist in namespace \"\"");
-    assert_eq!(cluster.told("OwnerRefInvalidNamespace").await, expected);
+    assert_eq!(cluster.wait_for_event("OwnerRefInvalidNamespace").await, expected);
 }

@@ -1,4 +1,5 @@
-//! All shells against a real API server over a real store in this process; a scripted node agent stands in for containers. No sockets.
+//! Runs all controllers against an in-process API server and store, with a scripted node agent
+//! instead of containers.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,6 +1,6 @@
-//! What the controllers count, over whole Jobs (spec/jobs.md 5.2).
+//! Tests controller metrics over complete Jobs (spec/jobs.md 5.2).
 
-use crate::cluster::{Cluster, PATIENCE, job, object_when};
+use crate::cluster::{TestCluster, TIMEOUT, job, wait_for_object};
 use k8s_openapi::api::batch::v1::CronJob;
 use kube::api::PostParams;
 use piecework_client::Api;
@@ -9,13 +9,13 @@ use serde_json::json;
 
 #[tokio::test]
 async fn jobs_and_their_pods_are_counted_once() {
-    let cluster = Cluster::with_node().await;
+    let cluster = TestCluster::with_node().await;
     cluster.create_job(job("good", Some(0), json!({"completions": 5, "parallelism": 2}))).await;
     cluster.create_job(job("bad", Some(1), json!({"backoffLimit": 2}))).await;
-    // Told after the last status write was answered, and so counted.
-    cluster.told("Completed").await;
-    cluster.told("BackoffLimitExceeded").await;
-    cluster.pods_when(|pods| pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))).await;
+    // These Events are published after the final status write is recorded.
+    cluster.wait_for_event("Completed").await;
+    cluster.wait_for_event("BackoffLimitExceeded").await;
+    cluster.wait_for_pods(|pods| pods.iter().all(|pod| !has_finalizer(&pod.metadata, TRACKING_FINALIZER))).await;
     let text = cluster.metrics.text();
     for line in [
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"\",result=\"succeeded\"} 1",
@@ -26,43 +26,43 @@ async fn jobs_and_their_pods_are_counted_once() {
         "job_controller_job_pods_creation_total{reason=\"new\",status=\"succeeded\"} 6",
         "job_controller_terminated_pods_tracking_finalizer_total{event=\"add\"} 8",
     ] {
-        assert!(text.lines().any(|shown| shown == line), "{line} in\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line} in\n{text}");
     }
     for name in ["job_controller_job_syncs_total", "job_controller_job_sync_duration_seconds_count"] {
-        let start = format!("{name}{{action=\"pods_created\",completion_mode=\"NonIndexed\",result=\"success\"}} ");
-        assert!(text.lines().any(|line| line.starts_with(&start)), "{start} in\n{text}");
+        let prefix = format!("{name}{{action=\"pods_created\",completion_mode=\"NonIndexed\",result=\"success\"}} ");
+        assert!(text.lines().any(|line| line.starts_with(&prefix)), "{prefix} in\n{text}");
     }
 }
 
 #[tokio::test]
-async fn the_delay_of_a_cron_jobs_start_is_measured() {
-    let cluster = Cluster::with_node().await;
+async fn records_cron_job_start_delay() {
+    let cluster = TestCluster::with_node().await;
     let cron_jobs: Api<CronJob> = Api::default_namespaced(cluster.client.clone());
     let template = job("tick", Some(0), json!({}))["spec"].clone();
     let cron_job = json!({"metadata": {"name": "tick"}, "spec": {"schedule": "@every 1s", "jobTemplate": {"spec": template}}});
     cron_jobs.create(&PostParams::default(), &piecework_codec::from_value(cron_job).unwrap()).await.unwrap();
     // The status is written after the Job was created and counted.
-    object_when(&cron_jobs, "tick", |tick: &CronJob| tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())).await;
+    wait_for_object(&cron_jobs, "tick", |tick: &CronJob| tick.status.as_ref().is_some_and(|status| status.last_schedule_time.is_some())).await;
     let text = cluster.metrics.text();
     let counted = text.lines().find_map(|line| line.strip_prefix("cronjob_controller_job_creation_skew_duration_seconds_count "));
     assert!(counted.is_some_and(|count| count.parse::<u32>().unwrap() >= 1), "{text}");
 }
 
-/// Waits until the text has a line that starts so. The counters follow the writes that everybody sees, a moment later.
-async fn counted(cluster: &Cluster, start: &str) {
-    let seen = async {
-        while !cluster.metrics.text().lines().any(|line| line.starts_with(start)) {
+/// Waits for a metric line with this prefix. Counters lag slightly behind the writes they record.
+async fn wait_for_metric(cluster: &TestCluster, prefix: &str) {
+    let poll = async {
+        while !cluster.metrics.text().lines().any(|line| line.starts_with(prefix)) {
             tokio::task::yield_now().await;
         }
     };
-    let waited = tokio::time::timeout(PATIENCE, seen).await;
-    waited.unwrap_or_else(|_| panic!("{start} in\n{}", cluster.metrics.text()));
+    let result = tokio::time::timeout(TIMEOUT, poll).await;
+    result.unwrap_or_else(|_| panic!("{prefix} in\n{}", cluster.metrics.text()));
 }
 
-/// The families that an ordinary Job does not move: policies, indexes, other managers, the end of a TTL.
+/// Covers the metrics for failure policies, indexes, external controllers and TTLs.
 #[tokio::test]
-async fn what_jobs_with_policies_do_is_counted() {
-    let cluster = Cluster::with_node().await;
+async fn records_optional_feature_metrics() {
+    let cluster = TestCluster::with_node().await;
     cluster.create_job(job("theirs", Some(0), json!({"managedBy": "example.com/elsewhere"}))).await;
     let rules = json!([{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [42]}}]);
     cluster.create_job(job("fatal", Some(42), json!({"podFailurePolicy": {"rules": rules}}))).await;
@@ -72,7 +72,7 @@ async fn what_jobs_with_policies_do_is_counted() {
     limited["backoffLimitPerIndex"] = json!(0);
     limited["ttlSecondsAfterFinished"] = json!(0);
     cluster.create_job(job("limited", Some(1), limited)).await;
-    for start in [
+    for prefix in [
         "job_controller_jobs_by_external_controller_total{controller_name=\"example.com/elsewhere\"} 1",
         "job_controller_pod_failures_handled_by_failure_policy_total{action=\"FailJob\"} 1",
         "job_controller_jobs_finished_total{completion_mode=\"NonIndexed\",reason=\"PodFailurePolicy\",result=\"failed\"} 1",
@@ -81,6 +81,6 @@ async fn what_jobs_with_policies_do_is_counted() {
         "job_controller_terminated_pods_tracking_finalizer_total{event=\"delete\"} 7",
         "ttl_after_finished_controller_job_deletion_duration_seconds_count 1",
     ] {
-        counted(&cluster, start).await;
+        wait_for_metric(&cluster, prefix).await;
     }
 }

@@ -1,6 +1,6 @@
-//! A Job whose Pods do not all fit into the namespace's quota.
+//! Tests for Jobs that exceed a ResourceQuota.
 
-use crate::cluster::{Cluster, SILENT_NODE, finished, job, list_when, object_when};
+use crate::cluster::{TestCluster, SILENT_NODE, is_finished, job, wait_for_list, wait_for_object};
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use kube::api::{DeleteParams, PostParams};
 use piecework_client::Api;
@@ -12,49 +12,49 @@ fn used(quota: &ResourceQuota, name: &str) -> Option<String> {
     quota.status.as_ref()?.used.as_ref()?.get(name).map(|amount| amount.0.clone())
 }
 
-async fn limit(cluster: &Cluster, hard: Value) -> Api<ResourceQuota> {
+async fn create_quota(cluster: &TestCluster, hard: Value) -> Api<ResourceQuota> {
     let quotas: Api<ResourceQuota> = Api::namespaced(cluster.client.clone(), "default");
     let quota = piecework_codec::from_value(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).unwrap();
     quotas.create(&PostParams::default(), &quota).await.unwrap();
-    object_when(&quotas, "q", |quota| used(quota, "pods").is_some()).await;
+    wait_for_object(&quotas, "q", |quota| used(quota, "pods").is_some()).await;
     quotas
 }
 
 #[tokio::test]
 async fn creation_resumes_when_the_quota_frees() {
-    let cluster = Cluster::with_node().await;
-    let quotas = limit(&cluster, json!({"pods": "2"})).await;
+    let cluster = TestCluster::with_node().await;
+    let quotas = create_quota(&cluster, json!({"pods": "2"})).await;
     cluster.create_job(job("wide", Some(0), json!({"parallelism": 6, "completions": 6}))).await;
-    let message = cluster.told("FailedCreate").await;
+    let message = cluster.wait_for_event("FailedCreate").await;
     assert!(
         message.starts_with("Error creating: pods \"wide-\" is forbidden: exceeded quota: q, requested: pods=1, used: pods="),
         "{message}"
     );
-    let done = cluster.job_when("wide", finished).await;
+    let done = cluster.wait_for_job("wide", is_finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(6));
-    object_when(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("0")).await;
+    wait_for_object(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("0")).await;
 }
 
-/// The new limit takes effect by its event.
+/// The quota update wakes the Job.
 #[tokio::test]
-async fn a_raised_limit_is_seen_at_once() {
-    let cluster = Cluster::with_node().await;
-    let quotas = limit(&cluster, json!({"pods": "1"})).await;
+async fn raising_limit_resumes_creation() {
+    let cluster = TestCluster::with_node().await;
+    let quotas = create_quota(&cluster, json!({"pods": "1"})).await;
     cluster.create_job(job("two", None, json!({"parallelism": 2, "completions": 2}))).await;
-    cluster.told("FailedCreate").await;
+    cluster.wait_for_event("FailedCreate").await;
     patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(json!({"spec": {"hard": {"pods": "2"}}}))).await.unwrap();
-    cluster.pods_when(|pods| pods.len() == 2).await;
-    object_when(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("2")).await;
+    cluster.wait_for_pods(|pods| pods.len() == 2).await;
+    wait_for_object(&quotas, "q", |quota| used(quota, "pods").as_deref() == Some("2")).await;
 }
 
-/// A Pod that cannot go, as on a lost node, makes room for another one, and no further room when it goes after all.
+/// A Pod stuck in deletion, as on a lost node, releases its quota exactly once.
 #[tokio::test]
-async fn a_pod_that_should_be_gone_makes_room_once() {
-    let cluster = Cluster::start().await;
+async fn stuck_pod_releases_quota_once() {
+    let cluster = TestCluster::start().await;
     cluster.add_node(SILENT_NODE, "8").await;
-    let quotas = limit(&cluster, json!({"pods": "1"})).await;
+    let quotas = create_quota(&cluster, json!({"pods": "1"})).await;
     let create = async |name: &str, finalizers: Value| {
-        // Without a node, the Pod garbage collector would end it.
+        // Without a node, the Pod garbage collector would fail the Pod.
         let spec = json!({"nodeName": SILENT_NODE, "containers": [{"name": "c", "image": "perl"}]});
         let pod = piecework_codec::from_value(json!({"metadata": {"name": name, "finalizers": finalizers}, "spec": spec})).unwrap();
         cluster.pods().create(&PostParams::default(), &pod).await
@@ -62,52 +62,53 @@ async fn a_pod_that_should_be_gone_makes_room_once() {
     create("held", json!(["example.com/held"])).await.unwrap();
     create("next", json!([])).await.unwrap_err();
     cluster.pods().delete("held", &DeleteParams::default().grace_period(0)).await.unwrap();
-    // A changed limit has everything counted anew.
-    let more = json!({"spec": {"hard": {"count/pods": "9"}}});
-    patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(more)).await.unwrap();
+    // Changing a limit triggers a recount.
+    let update = json!({"spec": {"hard": {"count/pods": "9"}}});
+    patch::<ResourceQuota>(&quotas, "q", "test", &Patch::Merge(update)).await.unwrap();
     let counts = |quota: &ResourceQuota| ["count/pods", "pods"].map(|name| used(quota, name).unwrap_or_default());
-    object_when(&quotas, "q", |quota| counts(quota) == ["1", "0"]).await;
+    wait_for_object(&quotas, "q", |quota| counts(quota) == ["1", "0"]).await;
     let held = cluster.pods().get("held").await.unwrap();
-    assert_eq!(held.status.unwrap().phase.as_deref(), Some("Pending"), "it was not ended meanwhile");
+    assert_eq!(held.status.unwrap().phase.as_deref(), Some("Pending"), "the Pod should not have finished");
     create("next", json!([])).await.unwrap();
     patch::<Pod>(&cluster.pods(), "held", "test", &Patch::Merge(json!({"metadata": {"finalizers": null}}))).await.unwrap();
     assert_eq!(counts(&quotas.get("q").await.unwrap()), ["1", "1"]);
 }
 
-/// How many Pods the controllers were refused.
-fn refused(cluster: &Cluster) -> usize {
+/// Returns the number of failed Pod creations.
+fn count_rejections(cluster: &TestCluster) -> usize {
     let text = cluster.metrics.text();
     let lines =
         text.lines().filter(|line| line.starts_with("job_controller_job_pods_creation_total{") && line.contains("status=\"failed\""));
     lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
 }
 
-/// Room for one wakes one: with all of them trying, refusals would grow with the square of the Jobs, and use up the Events of each.
+/// If all Jobs retried whenever quota was freed, rejections would be quadratic and exhaust the
+/// Event rate limits.
 #[tokio::test]
-async fn jobs_take_turns_where_there_is_room_for_one() {
+async fn freed_quota_wakes_one_job_at_a_time() {
     const JOBS: usize = 30;
-    let cluster = Cluster::with_node().await;
-    limit(&cluster, json!({"pods": "1"})).await;
+    let cluster = TestCluster::with_node().await;
+    create_quota(&cluster, json!({"pods": "1"})).await;
     for number in 0..JOBS {
         cluster.create_job(job(&format!("turn-{number}"), Some(0), json!({}))).await;
     }
     let events: Api<Event> = Api::namespaced(cluster.client.clone(), "default");
     let completed =
         |events: &BTreeMap<String, Event>| events.values().filter(|event| event.reason.as_deref() == Some("Completed")).count() == JOBS;
-    list_when(&events, completed).await;
-    let refused = refused(&cluster);
-    assert!(refused <= 3 * JOBS, "{refused}");
+    wait_for_list(&events, completed).await;
+    let rejections = count_rejections(&cluster);
+    assert!(rejections <= 3 * JOBS, "{rejections}");
 }
 
-/// A change of its own Pods is no reason to ask again.
+/// Changes to the Job's own Pods must not trigger a retry.
 #[tokio::test]
-async fn a_wide_job_asks_when_there_is_room() {
+async fn parallel_job_retries_only_when_quota_is_freed() {
     const PODS: usize = 12;
-    let cluster = Cluster::with_node().await;
-    limit(&cluster, json!({"pods": "1"})).await;
+    let cluster = TestCluster::with_node().await;
+    create_quota(&cluster, json!({"pods": "1"})).await;
     cluster.create_job(job("wide", Some(0), json!({"parallelism": 4, "completions": PODS}))).await;
-    let done = cluster.job_when("wide", finished).await;
+    let done = cluster.wait_for_job("wide", is_finished).await;
     assert_eq!(done.status.unwrap().succeeded, Some(PODS as i32));
-    let refused = refused(&cluster);
-    assert!(refused <= 3 * PODS, "{refused}");
+    let rejections = count_rejections(&cluster);
+    assert!(rejections <= 3 * PODS, "{rejections}");
 }

@@ -1,6 +1,6 @@
-//! A Service and the Pods behind it.
+//! Tests for Service endpoints.
 
-use crate::cluster::{Cluster, job, list_when};
+use crate::cluster::{TestCluster, job, wait_for_list};
 use k8s_openapi::api::{
     core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 
 #[tokio::test]
 async fn endpoints_follow_the_pods_of_a_job() {
-    let cluster = Cluster::with_node().await;
+    let cluster = TestCluster::with_node().await;
     let services: Api<Service> = Api::namespaced(cluster.client.clone(), "default");
     let service = json!({"metadata": {"name": "work"}, "spec": {"clusterIP": "None", "selector": {"job-name": "j"}}});
     services.create(&PostParams::default(), &piecework_codec::from_value(service).unwrap()).await.unwrap();
     cluster.create_job(job("j", None, json!({"parallelism": 2, "completions": 2}))).await;
-    let pods = cluster.pods_when(|pods| pods.len() == 2).await;
+    let pods = cluster.wait_for_pods(|pods| pods.len() == 2).await;
     for (number, pod) in pods.iter().enumerate() {
         let ip = format!("10.1.0.{}", number + 1);
         let status = json!({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}});
@@ -40,7 +40,7 @@ async fn endpoints_follow_the_pods_of_a_job() {
             .filter(|endpoint| endpoint.conditions.as_ref().is_some_and(|conditions| conditions.ready == Some(true)))
             .count()
     };
-    list_when(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.values().map(ready).sum::<usize>() == 2).await;
+    wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.values().map(ready).sum::<usize>() == 2).await;
     let endpoints: Api<Endpoints> = Api::namespaced(cluster.client.clone(), "default");
     let addresses = |endpoints: &Endpoints| {
         endpoints
@@ -51,10 +51,10 @@ async fn endpoints_follow_the_pods_of_a_job() {
             .map(|address| address.ip.clone())
             .collect::<Vec<_>>()
     };
-    list_when(&endpoints, |all: &BTreeMap<String, Endpoints>| all.get("work").is_some_and(|work| addresses(work).len() == 2)).await;
+    wait_for_list(&endpoints, |all: &BTreeMap<String, Endpoints>| all.get("work").is_some_and(|work| addresses(work).len() == 2)).await;
     cluster.jobs().delete("j", &DeleteParams::background()).await.unwrap();
-    list_when(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.values().map(ready).sum::<usize>() == 0).await;
+    wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.values().map(ready).sum::<usize>() == 0).await;
     services.delete("work", &DeleteParams::default()).await.unwrap();
-    list_when(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.is_empty()).await;
-    list_when(&endpoints, |all: &BTreeMap<String, Endpoints>| !all.contains_key("work")).await;
+    wait_for_list(&slices, |slices: &BTreeMap<String, EndpointSlice>| slices.is_empty()).await;
+    wait_for_list(&endpoints, |all: &BTreeMap<String, Endpoints>| !all.contains_key("work")).await;
 }

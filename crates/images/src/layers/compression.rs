@@ -1,11 +1,14 @@
-//! Reading archives whatever their compression: gzip, zstd or none, told by the first bytes rather than by a claimed media type.
-//!
-//! In: a byte stream. Out: the plain stream, counted, digested and cut off at a limit. Never: a file or a path.
+//! Decompresses, hashes and size-limits archive streams. The format (gzip, zstd or none) is
+//! detected from magic bytes, not the media type.
 
 use sha2::{Digest, Sha256};
 use std::io::{self, BufRead, BufReader, Read};
 
-/// The plain bytes behind `source`.
+/// Returns a reader for the decompressed content of `source`.
+///
+/// # Errors
+///
+/// Fails if the first read or the decoder setup fails.
 pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read + Send + 'a>> {
     let mut buffered = BufReader::with_capacity(crate::limits::COPY_BUFFER_BYTES, source);
     let start = buffered.fill_buf()?;
@@ -19,7 +22,7 @@ pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read 
     }
 }
 
-/// Passes bytes through, digests them, and fails once more than `limit` came.
+/// A reader that hashes its input and fails after `limit` bytes.
 pub struct Metered<R> {
     inner: R,
     digest: Sha256,
@@ -28,11 +31,16 @@ pub struct Metered<R> {
 }
 
 impl<R: Read> Metered<R> {
+    /// Wraps `inner`, allowing at most `limit` bytes.
     pub fn new(inner: R, limit: u64) -> Self {
         Self { inner, digest: Sha256::new(), read: 0, limit }
     }
 
-    /// Reads what is left and returns the digest of everything as `sha256:…` and the number of bytes.
+    /// Drains the input and returns its `sha256:…` digest and size.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a read error or if the limit is exceeded.
     pub fn finish(mut self) -> io::Result<(String, u64)> {
         io::copy(&mut self, &mut io::sink())?;
         Ok((format!("sha256:{}", hex::encode(self.digest.finalize())), self.read))

@@ -1,8 +1,7 @@
-//! A directory as a jail: every path given by an archive is resolved below it by the kernel (`openat2`).
+//! Resolves untrusted archive paths inside a directory with `openat2`.
 //!
-//! In: a directory and relative paths of unknown origin. Out: file descriptors below the directory.
-//! Never: follows a link or `..` out of it. On the way to a directory they lead to a place inside, as they would in a container; a file
-//! behind such a link is refused.
+//! Directory lookups treat it as `/`, as a container would, so symlinks and `..` stay inside. File
+//! lookups that would escape are rejected.
 
 use crate::{
     Error,
@@ -20,26 +19,31 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// An open directory below which everything happens.
+/// An open directory that confines path resolution.
 #[derive(Debug)]
-pub struct Beneath {
+pub struct ConfinedDir {
     root: OwnedFd,
 }
 
-/// The directory of an entry, and what had to be made for it.
+/// The result of `ConfinedDir::create_dir_all`.
 #[derive(Debug)]
-pub struct Place {
+pub struct ResolvedDir {
     pub directory: OwnedFd,
-    /// Where it is, without links. Empty when nothing had to be made.
+    /// The symlink-free path. Empty if the directory already existed.
     pub path: PathBuf,
-    /// So many of the last parts of `path` are new.
-    pub made: usize,
+    /// How many trailing components of `path` were created.
+    pub created: usize,
 }
 
-/// A path of an archive split into its directory and its last component; None for the root itself.
+/// An archive path split into parent and file name, or `None` for the root.
 pub type Split = Option<(PathBuf, OsString)>;
 
-impl Beneath {
+impl ConfinedDir {
+    /// Opens `root`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not an accessible directory.
     pub fn open(root: &Path) -> Result<Self, Error> {
         let root = fs::open(root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
             .map_err(|e| Error::io(format!("open {}", root.display()), e.into()))?;
@@ -49,69 +53,82 @@ impl Beneath {
     fn open_at(&self, path: &Path, flags: OFlags, resolve: ResolveFlags) -> Result<OwnedFd, Errno> {
         loop {
             match fs::openat2(&self.root, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve | ResolveFlags::NO_MAGICLINKS) {
-                // Something was renamed or mounted on this machine just now, and the kernel is not sure any more where a `..` leads.
+                // A concurrent rename or mount kept the kernel from verifying a `..`, so retry.
                 Err(Errno::AGAIN) => {}
                 opened => return opened,
             }
         }
     }
 
-    /// The directory `path` as a container with this root would find it.
-    pub fn directory(&self, path: &Path) -> Result<OwnedFd, Errno> {
+    /// Opens a directory, resolving `path` as a container with this root would.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from `openat2`.
+    pub fn open_dir(&self, path: &Path) -> Result<OwnedFd, Errno> {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         self.open_at(path, OFlags::DIRECTORY, ResolveFlags::IN_ROOT)
     }
 
-    /// The directory `path`; missing parts are made with mode 0755, also those that a link points at.
-    pub fn make_directory(&self, path: &Path) -> Result<Place, Errno> {
-        match self.directory(path) {
+    /// Opens a directory, creating missing components and symlink targets with mode 0755.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ELOOP` for too many symlinks, `ENOTDIR` for a non-directory component, or the error
+    /// of a failed system call.
+    pub fn create_dir_all(&self, path: &Path) -> Result<ResolvedDir, Errno> {
+        match self.open_dir(path) {
             Err(Errno::NOENT) => {}
-            found => return found.map(|directory| Place { directory, path: PathBuf::new(), made: 0 }),
+            found => return found.map(|directory| ResolvedDir { directory, path: PathBuf::new(), created: 0 }),
         }
-        let mut place = Place { directory: self.directory(Path::new(""))?, path: PathBuf::new(), made: 0 };
-        let (mut rest, mut links) = (parts(path), 0);
+        let mut resolved = ResolvedDir { directory: self.open_dir(Path::new(""))?, path: PathBuf::new(), created: 0 };
+        let (mut rest, mut links) = (component_stack(path), 0);
         while let Some(part) = rest.pop() {
             if part.as_os_str() == ".." {
-                place.path.pop();
-                place.made = place.made.saturating_sub(1);
-                place.directory = self.directory(&place.path)?;
+                resolved.path.pop();
+                resolved.created = resolved.created.saturating_sub(1);
+                resolved.directory = self.open_dir(&resolved.path)?;
                 continue;
             }
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            match fs::openat(&place.directory, &part, flags, Mode::empty()) {
+            match fs::openat(&resolved.directory, &part, flags, Mode::empty()) {
                 Ok(directory) => {
-                    place.directory = directory;
-                    place.path.push(part);
+                    resolved.directory = directory;
+                    resolved.path.push(part);
                 }
                 Err(Errno::NOENT) => {
                     let mode = Mode::from_raw_mode(0o755);
-                    fs::mkdirat(&place.directory, &part, mode)?;
-                    // The umask must not narrow it.
-                    fs::chmodat(&place.directory, &part, mode, AtFlags::empty())?;
-                    place.made += 1;
+                    fs::mkdirat(&resolved.directory, &part, mode)?;
+                    // Override the umask.
+                    fs::chmodat(&resolved.directory, &part, mode, AtFlags::empty())?;
+                    resolved.created += 1;
                     rest.push(part);
                 }
                 Err(Errno::NOTDIR | Errno::LOOP) => {
-                    let target = fs::readlinkat(&place.directory, &part, Vec::<u8>::new()).map_err(|_| Errno::NOTDIR)?;
+                    let target = fs::readlinkat(&resolved.directory, &part, Vec::<u8>::new()).map_err(|_| Errno::NOTDIR)?;
                     links += 1;
                     if links > MAX_LINKS {
                         return Err(Errno::LOOP);
                     }
                     let target = Path::new(OsStr::from_bytes(target.as_bytes()));
                     if target.is_absolute() {
-                        place.path = PathBuf::new();
-                        place.directory = self.directory(&place.path)?;
+                        resolved.path = PathBuf::new();
+                        resolved.directory = self.open_dir(&resolved.path)?;
                     }
-                    rest.extend(parts(target));
+                    rest.extend(component_stack(target));
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(place)
+        Ok(resolved)
     }
 
-    /// A regular file for reading.
-    pub fn file(&self, path: &Path) -> Result<File, Errno> {
+    /// Opens a regular file for reading.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the path is missing, escapes the root or is not a regular file.
+    pub fn open_file(&self, path: &Path) -> Result<File, Errno> {
         // NONBLOCK: a fifo in place of the file must not hang us.
         let file = File::from(self.open_at(path, OFlags::RDONLY | OFlags::NONBLOCK, ResolveFlags::BENEATH)?);
         match file.metadata() {
@@ -122,21 +139,25 @@ impl Beneath {
     }
 }
 
-/// The parts of a path in the order in which `pop` should give them.
-fn parts(path: &Path) -> Vec<OsString> {
-    let matters = |part: &Component<'_>| matches!(part, Component::Normal(_) | Component::ParentDir);
-    path.components().rev().filter(matters).map(|part| part.as_os_str().to_os_string()).collect()
+/// Returns the components in reverse order, for use as a stack.
+fn component_stack(path: &Path) -> Vec<OsString> {
+    let is_relevant = |part: &Component<'_>| matches!(part, Component::Normal(_) | Component::ParentDir);
+    path.components().rev().filter(is_relevant).map(|part| part.as_os_str().to_os_string()).collect()
 }
 
-/// Takes an archive's path apart: from its root, whether it says so or not. Over-long paths are refused.
-/// As in containerd, `..` at the root stays there.
+/// Normalizes an archive path relative to the root and splits it. As in containerd, `..` at the
+/// root has no effect.
+///
+/// # Errors
+///
+/// Fails if the path is too long or contains a NUL byte.
 pub fn split(path: &Path) -> Result<Split, Error> {
-    let refuse = |why: &str| Error::Invalid(format!("the archive has the entry {path:?}, {why}; it is refused"));
+    let invalid = |reason: &str| Error::Invalid(format!("invalid archive entry {path:?}: {reason}"));
     if path.as_os_str().len() > MAX_PATH_BYTES {
-        return Err(Error::Invalid(format!("the archive has an entry with a path of more than {MAX_PATH_BYTES} bytes; it is refused")));
+        return Err(Error::Invalid(format!("an archive entry has a path of more than {MAX_PATH_BYTES} bytes")));
     }
     if path.as_os_str().as_bytes().contains(&0) {
-        return Err(refuse("which contains a NUL byte"));
+        return Err(invalid("the path contains a NUL byte"));
     }
     let mut clean = PathBuf::new();
     for component in path.components() {
@@ -153,14 +174,14 @@ pub fn split(path: &Path) -> Result<Split, Error> {
     Ok(Some((clean, name)))
 }
 
-/// What a failed resolution means to the user.
-pub fn explain(path: &Path, doing: &str, error: Errno) -> Error {
+/// Converts a failed operation on an archive path to a user-facing error.
+pub fn path_error(path: &Path, operation: &str, error: Errno) -> Error {
     match error {
-        Errno::XDEV => Error::Invalid(format!("the archive's entry {path:?} goes through a link that leaves the root; it is refused")),
-        Errno::LOOP => Error::Invalid(format!("the archive's entry {path:?} goes through a loop of links; it is refused")),
+        Errno::XDEV => Error::Invalid(format!("archive entry {path:?} follows a link that leaves the root")),
+        Errno::LOOP => Error::Invalid(format!("archive entry {path:?} has a symlink loop in its path")),
         Errno::NOTDIR => {
-            Error::Invalid(format!("the archive's entry {path:?} lies below something that is not a directory; it is refused"))
+            Error::Invalid(format!("a parent of archive entry {path:?} is not a directory"))
         }
-        other => Error::io(format!("{doing} {}", path.display()), other.into()),
+        other => Error::io(format!("{operation} {}", path.display()), other.into()),
     }
 }

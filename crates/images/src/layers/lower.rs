@@ -1,11 +1,11 @@
-//! The layers below the one that is being unpacked. Archives may leave directories out that were there before; such a directory must look
-//! as it did, because containers see the uppermost layer's: `/tmp` would not be everybody's any more.
+//! Inherits directory attributes from lower layers, as containerd does.
 //!
-//! In: unpacked layers, and directories that a new layer has without describing them. Out: these directories with the owner, the mode and
-//! the attributes that they have below, as containerd does it. Never: follows a link; changes a layer below.
+//! An archive may omit parent directories that exist in a lower layer. overlayfs shows the topmost
+//! directory's attributes, so owner, mode and xattrs must be copied up. Otherwise `/tmp`, for
+//! example, would stop being world-writable. Symlinks are not followed.
 
-use super::confined_dir::{Beneath, Place};
-use super::unpack::{fine_without_owner, is_for_programs};
+use super::confined_dir::{ConfinedDir, ResolvedDir};
+use super::unpack::{ignore_unmapped_id, is_user_xattr};
 use crate::Error;
 use rustix::{
     fd::OwnedFd,
@@ -14,12 +14,16 @@ use rustix::{
 };
 use std::path::{Path, PathBuf};
 
-/// Their roots, the highest first.
+/// The root directories of the lower layers, topmost first.
 #[derive(Debug)]
-pub struct Lower(Vec<OwnedFd>);
+pub struct LowerLayers(Vec<OwnedFd>);
 
-impl Lower {
-    /// `layers`: the lowest first, as an image has them.
+impl LowerLayers {
+    /// Opens `layers`, given lowest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a layer directory cannot be opened.
     pub fn open(layers: &[PathBuf]) -> Result<Self, Error> {
         let mut roots = Vec::new();
         for layer in layers.iter().rev() {
@@ -29,26 +33,30 @@ impl Lower {
         Ok(Self(roots))
     }
 
-    /// Makes the new directories of `place`, which is in `layer`, look like those that they lie over.
-    pub fn dress(&self, layer: &Beneath, place: &Place) -> Result<(), Errno> {
-        let mut new: Vec<&Path> = place.path.ancestors().take(place.made).collect();
+    /// Copies lower-layer attributes to the directories just created for `resolved` in `layer`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory cannot be opened or its attributes cannot be copied.
+    pub fn inherit_attributes(&self, layer: &ConfinedDir, resolved: &ResolvedDir) -> Result<(), Errno> {
+        let mut new: Vec<&Path> = resolved.path.ancestors().take(resolved.created).collect();
         new.reverse();
         for path in new {
-            // Where there was nothing, there was nothing further in.
-            let Some(below) = self.directory(path)? else { break };
-            copy_attributes(&below, &layer.directory(path)?)?;
+            // A missing directory has no descendants either.
+            let Some(lower) = self.directory(path)? else { break };
+            copy_attributes(&lower, &layer.open_dir(path)?)?;
         }
         Ok(())
     }
 
-    /// The uppermost directory of this path, unless something else hides it.
+    /// Opens the topmost directory at `path`, unless a non-directory hides it.
     fn directory(&self, path: &Path) -> Result<Option<OwnedFd>, Errno> {
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         for layer in &self.0 {
             match fs::openat2(layer, path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty(), resolve) {
                 Ok(directory) => return Ok(Some(directory)),
                 Err(Errno::NOENT) => {}
-                // A file, a link, or the mark of a deletion.
+                // A file, symlink or whiteout.
                 Err(Errno::NOTDIR | Errno::LOOP) => return Ok(None),
                 Err(error) => return Err(error),
             }
@@ -59,14 +67,14 @@ impl Lower {
 
 fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
     let (old, new) = (fs::fstat(from)?, fs::fstat(to)?);
-    // Whoever is not root cannot change owners, and has none to change.
+    // Skip a redundant chown. For unprivileged users the owners always match.
     if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid) {
-        fine_without_owner(fs::fchown(to, Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid))))?;
+        ignore_unmapped_id(fs::fchown(to, Some(Uid::from_raw(old.st_uid)), Some(Gid::from_raw(old.st_gid))))?;
     }
     fs::fchmod(to, Mode::from_raw_mode(old.st_mode & 0o7777))?;
     let mut names = vec![0u8; fs::flistxattr_query(from)?];
     let length = fs::flistxattr(from, &mut names)?;
-    for name in names[..length].split(|byte| *byte == 0).filter(|name| is_for_programs(name)) {
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| is_user_xattr(name)) {
         let mut value = vec![0u8; fs::fgetxattr_query(from, name)?];
         let length = fs::fgetxattr(from, name, &mut value)?;
         fs::fsetxattr(to, name, &value[..length], XattrFlags::empty())?;

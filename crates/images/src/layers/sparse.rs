@@ -1,7 +1,7 @@
-//! Files with holes as GNU tar packs them in the PAX format (`tar -S --format=pax`): a map of their parts comes first, then the parts.
+//! Parses GNU sparse files in PAX archives (`tar -S --format=pax`).
 //!
-//! In: an entry and its PAX records. Out: the file's name, its size, and where its parts belong. Never: a part outside the file or out of
-//! order; the name that GNU tar makes up for programs that do not know of this.
+//! A map of data extents precedes the data. The real name and size are in PAX records, and the
+//! header has only a placeholder name.
 
 use super::pax::{PaxRecords, parse_number};
 use crate::Error;
@@ -13,21 +13,26 @@ use std::{
     path::{Path, PathBuf},
 };
 
-// The map fills whole blocks of an archive.
+// The map is padded to whole tar blocks.
 const BLOCK: usize = 512;
 
+/// The metadata of a sparse file.
 #[derive(Debug)]
 pub struct Sparse {
     pub name: PathBuf,
-    /// In bytes, with the holes.
+    /// The logical size in bytes, including holes.
     pub size: u64,
     /// Alternating offsets and lengths, for versions 0.0 and 0.1, which keep them in the header.
     map: Option<Vec<u64>>,
 }
 
 impl Sparse {
-    /// None: a file like others. `path`: what the entry is called.
-    pub fn of(pax: &PaxRecords, path: &Path) -> Result<Option<Self>, Error> {
+    /// Returns the sparse metadata of the entry at `path`, or `None` for an ordinary file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the records are malformed or of an unsupported version.
+    pub fn from_pax(pax: &PaxRecords, path: &Path) -> Result<Option<Self>, Error> {
         if pax.with_prefix("GNU.sparse.").next().is_none() {
             return Ok(None);
         }
@@ -48,46 +53,50 @@ impl Sparse {
         Ok(Some(Self { name: name.to_owned(), size, map }))
     }
 
-    /// Reads the map: place and length of each part. The parts themselves are what follows.
-    pub fn parts<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
-        let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the map of a file with holes is wrong");
-        let (mut block, mut at) = ([0u8; BLOCK], BLOCK);
+    /// Reads the `(offset, length)` of each extent, leaving `source` at the data.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the map is malformed or too long, or an extent is out of order or out of bounds.
+    pub fn read_extents<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "invalid sparse file map");
+        let (mut block, mut position) = ([0u8; BLOCK], BLOCK);
         let mut from_header = self.map.as_ref().map(|map| std::iter::once(map.len().div_ceil(2) as u64).chain(map.iter().copied()));
         let mut number = || -> io::Result<u64> {
             if let Some(numbers) = &mut from_header {
-                return numbers.next().ok_or_else(wrong);
+                return numbers.next().ok_or_else(invalid);
             }
             let mut number = 0u64;
             loop {
-                if at == BLOCK {
+                if position == BLOCK {
                     source.read_exact(&mut block)?;
-                    at = 0;
+                    position = 0;
                 }
-                let byte = block[at];
-                at += 1;
+                let byte = block[position];
+                position += 1;
                 match byte {
                     b'0'..=b'9' => {
                         let digit = u64::from(byte - b'0');
-                        number = number.checked_mul(10).and_then(|number| number.checked_add(digit)).ok_or_else(wrong)?;
+                        number = number.checked_mul(10).and_then(|number| number.checked_add(digit)).ok_or_else(invalid)?;
                     }
                     b'\n' => return Ok(number),
-                    _ => return Err(wrong()),
+                    _ => return Err(invalid()),
                 }
             }
         };
         let count = number()?;
         if count > MAX_SPARSE_PARTS {
-            return Err(wrong());
+            return Err(invalid());
         }
-        let (mut parts, mut end) = (Vec::new(), 0);
+        let (mut extents, mut end) = (Vec::new(), 0);
         for _ in 0..count {
-            let (place, length) = (number()?, number()?);
-            if place < end {
-                return Err(wrong());
+            let (offset, length) = (number()?, number()?);
+            if offset < end {
+                return Err(invalid());
             }
-            end = place.checked_add(length).filter(|end| *end <= self.size).ok_or_else(wrong)?;
-            parts.push((place, length));
+            end = offset.checked_add(length).filter(|end| *end <= self.size).ok_or_else(invalid)?;
+            extents.push((offset, length));
         }
-        Ok(parts)
+        Ok(extents)
     }
 }

@@ -1,8 +1,9 @@
-//! A tar stream on its way to the library that reads it, which believes any length and is stricter than Go's, for which images are made.
+//! Adapts a tar stream for the `tar` crate, which trusts header lengths and is stricter than Go's
+//! reader.
 //!
-//! In: the bytes of an archive; where its reader is. Out: the same, but blank numbers of headers are zeros, as is the size of what has
-//! no content, and the last file is padded.
-//! Never: more than `MAX_ENTRY_HEADER_BYTES` of names and attributes for one entry; a change of what a file holds.
+//! Blank numeric fields and the sizes of entries without content become zero, and missing final
+//! padding is added. Each entry's metadata is limited to `MAX_ENTRY_HEADER_BYTES`. File content is
+//! unchanged.
 
 use std::{
     cell::Cell,
@@ -13,26 +14,29 @@ use std::{
 use super::pax::PaxRecords;
 use crate::limits::MAX_ENTRY_HEADER_BYTES;
 
-/// Bytes of a block of tar: headers and the content of files begin at multiples of it.
+/// The tar block size. Headers and file content are aligned to it.
 const BLOCK: u64 = 512;
 
-/// What the library reads now.
+/// The part of the archive that the `tar` crate is reading.
 #[derive(Clone, Copy)]
 pub enum Part {
     Content,
-    /// The padding of the entry whose content ends at byte `after`, then headers; `room`: how many bytes of them may still come.
+    /// The padding after content that ends at byte `after`, then headers, limited to `remaining`
+    /// more bytes.
     Headers {
         after: u64,
-        room: u64,
+        remaining: u64,
     },
 }
 
 impl Part {
+    /// Starts the headers that follow content ending at byte `after`.
     pub fn headers(after: u64) -> Self {
-        Part::Headers { after, room: MAX_ENTRY_HEADER_BYTES }
+        Part::Headers { after, remaining: MAX_ENTRY_HEADER_BYTES }
     }
 }
 
+/// A reader that normalizes headers and extracts PAX records.
 pub struct TarHeaders<'a, R> {
     pub inner: R,
     part: &'a Cell<Part>,
@@ -44,6 +48,7 @@ pub struct TarHeaders<'a, R> {
 }
 
 impl<'a, R> TarHeaders<'a, R> {
+    /// Wraps `inner`. The caller updates `part` as it iterates over entries.
     pub fn new(inner: R, part: &'a Cell<Part>, pax: &'a Cell<PaxRecords>) -> Self {
         TarHeaders { inner, part, pax, pending: VecDeque::new(), position: 0 }
     }
@@ -52,7 +57,7 @@ impl<'a, R> TarHeaders<'a, R> {
 impl<R: Read> TarHeaders<'_, R> {
     /// Reads ahead if `header` starts a PAX extended header.
     fn extract_pax(&mut self, header: &tar::Header) -> io::Result<()> {
-        if header.entry_type().is_pax_local_extensions() && has_its_checksum(header) {
+        if header.entry_type().is_pax_local_extensions() && has_valid_checksum(header) {
             let mut body = Vec::new();
             self.inner.by_ref().take(header.entry_size()?.min(MAX_ENTRY_HEADER_BYTES)).read_to_end(&mut body)?;
             self.pax.set(PaxRecords::extract(&mut body));
@@ -68,13 +73,13 @@ impl<R: Read> TarHeaders<'_, R> {
         if buffer.len() as u64 == BLOCK && self.position.is_multiple_of(BLOCK) {
             let count = io::copy(&mut self.inner.by_ref().take(BLOCK), &mut &mut *buffer)?;
             if count == BLOCK {
-                as_go_reads_it(buffer);
+                normalize_header(buffer);
                 self.extract_pax(tar::Header::from_byte_slice(buffer))?;
             }
             return Ok(count as usize);
         }
         match self.inner.read(buffer)? {
-            // `umoci insert` ended its layers so until 2024.
+            // `umoci insert` omitted the final padding until 2024.
             0 if self.position == after => {
                 let missing = buffer.len().min((after.next_multiple_of(BLOCK) - after) as usize);
                 buffer[..missing].fill(0);
@@ -89,11 +94,11 @@ impl<R: Read> Read for TarHeaders<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = match self.part.get() {
             Part::Content => (&mut self.pending).chain(&mut self.inner).read(buffer)?,
-            Part::Headers { after, room } => {
+            Part::Headers { after, remaining } => {
                 let count = self.read_headers(buffer, after)?;
-                let why = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");
-                let room = room.checked_sub(count as u64).ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, why()))?;
-                self.part.set(Part::Headers { after, room });
+                let message = || format!("an entry of the archive has more than {MAX_ENTRY_HEADER_BYTES} bytes of names and attributes");
+                let remaining = remaining.checked_sub(count as u64).ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, message()))?;
+                self.part.set(Part::Headers { after, remaining });
                 count
             }
         };
@@ -102,8 +107,8 @@ impl<R: Read> Read for TarHeaders<'_, R> {
     }
 }
 
-/// A block without the right checksum is no header, and stays.
-fn as_go_reads_it(block: &mut [u8]) {
+/// Rewrites a header to match Go's interpretation. Blocks with a bad checksum are left unchanged.
+fn normalize_header(block: &mut [u8]) {
     let mut header = tar::Header::from_byte_slice(block).clone();
     let old = header.as_old_mut();
     // Links, devices, directories and pipes have no content. Bazel gave hard links their file's size until 2025.
@@ -116,14 +121,14 @@ fn as_go_reads_it(block: &mut [u8]) {
         number.fill(0);
         number[0] = b'0';
     }
-    if header.as_bytes() != block && has_its_checksum(tar::Header::from_byte_slice(block)) {
+    if header.as_bytes() != block && has_valid_checksum(tar::Header::from_byte_slice(block)) {
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());
     }
 }
 
-fn has_its_checksum(header: &tar::Header) -> bool {
-    let mut summed = header.clone();
-    summed.set_cksum();
-    header.cksum().is_ok_and(|said| summed.cksum().is_ok_and(|sum| sum == said))
+fn has_valid_checksum(header: &tar::Header) -> bool {
+    let mut recomputed = header.clone();
+    recomputed.set_cksum();
+    header.cksum().is_ok_and(|stored| recomputed.cksum().is_ok_and(|sum| sum == stored))
 }

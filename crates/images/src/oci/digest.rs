@@ -37,6 +37,7 @@ impl Hasher {
         }
     }
 
+    /// Adds `bytes` to the digest.
     pub fn update(&mut self, bytes: &[u8]) {
         self.state.update(bytes);
     }

@@ -14,11 +14,17 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
+/// The media type of an OCI image index.
 pub const MEDIA_INDEX: &str = "application/vnd.oci.image.index.v1+json";
+/// The media type of an OCI image manifest.
 pub const MEDIA_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// The media type of an OCI image configuration.
 pub const MEDIA_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+/// The media type of an uncompressed layer.
 pub const MEDIA_LAYER_TAR: &str = "application/vnd.oci.image.layer.v1.tar";
+/// Docker's equivalent of [`MEDIA_INDEX`].
 pub const MEDIA_DOCKER_LIST: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
+/// Docker's equivalent of [`MEDIA_MANIFEST`].
 pub const MEDIA_DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 
 /// The annotation in which containerd and docker keep the full name of an image.
@@ -49,7 +55,7 @@ const MANIFEST_FIELDS: &[&str] = &[
 const CONFIGURATION_FIELDS: &[&str] =
     &["config", "rootfs", "diff_ids", "Entrypoint", "Cmd", "Env", "WorkingDir", "User", "StopSignal", "Volumes"];
 
-/// Points at a blob.
+/// An OCI content descriptor, which references a blob.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Descriptor {
@@ -72,10 +78,12 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
+    /// Returns whether the annotations mark an attestation or signature.
     pub fn is_attestation(&self) -> bool {
         ATTESTATION_ANNOTATIONS.iter().any(|key| self.annotations.contains_key(*key))
     }
 
+    /// Returns whether the media type is that of a manifest or index, or is missing.
     pub fn is_manifest_or_index(&self) -> bool {
         [MEDIA_INDEX, MEDIA_MANIFEST, MEDIA_DOCKER_LIST, MEDIA_DOCKER_MANIFEST, ""].contains(&self.media_type.as_str())
     }
@@ -91,6 +99,7 @@ impl Descriptor {
     }
 }
 
+/// The platform that an index entry targets.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Platform {
@@ -107,8 +116,8 @@ impl Platform {
         if !self.os.is_empty() && !self.os.eq_ignore_ascii_case("linux") {
             return None;
         }
-        let given = self.architecture.to_ascii_lowercase();
-        let architecture = match given.as_str() {
+        let lowercase = self.architecture.to_ascii_lowercase();
+        let architecture = match lowercase.as_str() {
             "x86_64" | "x86-64" => "amd64",
             "aarch64" => "arm64",
             "i386" => "386",
@@ -125,12 +134,14 @@ impl Platform {
     }
 }
 
+/// An image index or Docker manifest list.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Index {
     #[serde(default)]
     pub manifests: Vec<Descriptor>,
 }
 
+/// An image manifest.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
@@ -146,6 +157,10 @@ pub struct Manifest {
 impl Manifest {
     /// Rejects artifacts such as SBOMs, signatures and Helm charts. `artifactType` does not
     /// identify them: crane sets it on images, and cosign omits it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Invalid`] with the offending media type.
     pub fn ensure_image(&self) -> Result<(), Error> {
         let config = Some(&self.config).filter(|config| !CONFIG_MEDIA_TYPES.contains(&config.media_type.as_str()));
         match config.or_else(|| self.layers.iter().find(|layer| !layer.is_filesystem_layer())) {
@@ -166,6 +181,7 @@ pub struct DockerImage {
     pub layers: Vec<String>,
 }
 
+/// An image configuration blob.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Configuration {
     #[serde(default, deserialize_with = "deserialize_config")]
@@ -173,6 +189,7 @@ pub struct Configuration {
     pub rootfs: RootFs,
 }
 
+/// The digests of an image's uncompressed layers, lowest first.
 #[derive(Debug, Clone, Deserialize)]
 pub struct RootFs {
     #[serde(default)]
@@ -208,14 +225,18 @@ impl Configuration {
     }
 }
 
-/// What a manifest blob turned out to be.
+/// A parsed index or manifest.
 #[derive(Debug, Clone)]
 pub enum Document {
     Index(Index),
     Manifest(Box<Manifest>),
 }
 
-/// Parses a manifest or an index; the media type inside wins over the one of the descriptor, and the shape over both.
+/// Parses a manifest or an index. The kind is determined from the content, not the descriptor.
+///
+/// # Errors
+///
+/// Fails for malformed JSON, schema 1 manifests and invalid digests.
 pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
     let value: Value =
         go_json::decode(bytes, MANIFEST_FIELDS).map_err(|e| Error::Invalid(format!("the image manifest is not JSON: {e}")))?;
@@ -245,6 +266,11 @@ pub fn parse_document(bytes: &[u8]) -> Result<Document, Error> {
 }
 
 /// Parses an image configuration and checks that it fits the manifest's number of layers.
+///
+/// # Errors
+///
+/// Fails if it is malformed, there are too many layers, or the diff IDs are invalid or do not match
+/// `layers`.
 pub fn parse_configuration(bytes: &[u8], layers: usize) -> Result<Configuration, Error> {
     if layers > limits::MAX_LAYERS {
         return Err(Error::Invalid(format!("the image has {layers} layers, more than {}", limits::MAX_LAYERS)));
@@ -266,7 +292,7 @@ fn check_descriptor(descriptor: &Descriptor) -> Result<(), Error> {
         .ok_or_else(|| Error::Invalid(format!("the digest {:?} is not sha256: and 64 hexadecimal digits", descriptor.digest)))
 }
 
-/// This machine's architecture in the words of images (Go's).
+/// Returns the host architecture as named in images (`GOARCH`).
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -279,6 +305,10 @@ pub fn architecture() -> &'static str {
 
 /// Returns the best entry of an index for Linux on `architecture`. As in containerd, entries
 /// without a platform come last, and the first of equals wins.
+///
+/// # Errors
+///
+/// Fails if no entry can run on that architecture.
 pub fn choose_platform<'a>(index: &'a Index, architecture: &str) -> Result<&'a Descriptor, Error> {
     let images = index.manifests.iter().filter(|entry| entry.is_manifest_or_index() && !entry.is_attestation());
     let ranked = images.filter_map(|entry| {
@@ -335,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_documents_are_refused() {
+    fn rejects_malformed_documents() {
         for (name, bytes) in [
             ("not JSON", "{"),
             ("schema 1", r#"{"schemaVersion":1}"#),

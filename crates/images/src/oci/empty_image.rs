@@ -1,6 +1,4 @@
-//! An image with nothing in it, for nodes that only pretend to run containers (simulation, `piecework-bench`).
-//!
-//! In: a directory that does not exist yet. Out: an OCI layout in it. Never: anything that could be executed.
+//! Builds an empty image for nodes with a fake runtime (simulation, `piecework-bench`).
 
 use std::{fs, io, path::Path};
 

@@ -5,6 +5,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Decodes `bytes`. `fields` lists the field names of `T` and of the types within it.
+///
+/// # Errors
+///
+/// Fails if the input is not JSON or does not match `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], fields: &[&str]) -> serde_json::Result<T> {
     serde_json::from_value(normalize(serde_json::from_str(&String::from_utf8_lossy(bytes))?, fields))
 }

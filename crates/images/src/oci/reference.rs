@@ -6,26 +6,26 @@
 use crate::Error;
 use std::fmt;
 
-/// The registry of names without one.
+/// The registry used when a reference names none.
 pub const DEFAULT_REGISTRY: &str = "docker.io";
-/// The tag of names without tag and digest.
+/// The tag used when a reference has neither tag nor digest.
 pub const DEFAULT_TAG: &str = "latest";
 
-/// A parsed and completed reference. With a digest the tag has no meaning and is dropped.
+/// A parsed, fully qualified reference. A digest takes precedence over a tag.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reference {
     /// Host and optional port, e.g. `docker.io` or `127.0.0.1:5000`.
     pub registry: String,
     /// Path in the registry, e.g. `library/perl`.
     pub repository: String,
-    /// Which image of the repository.
+    /// The tag or digest.
     pub version: Version,
 }
 
 /// The last part of a reference.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
-    /// A movable name.
+    /// A mutable tag.
     Tag(String),
     /// `sha256:` and 64 hexadecimal digits of a manifest or an index.
     Digest(String),
@@ -41,24 +41,29 @@ impl fmt::Display for Reference {
 }
 
 impl Reference {
-    /// Parses and completes a reference by the rules docker made customary: a first component with `.` or `:` or `localhost` is a registry.
+    /// Parses and qualifies a reference using Docker's rules. The first component is a registry if
+    /// it contains `.` or `:`, or is `localhost`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::InvalidReference`] if any part is malformed.
     pub fn parse(text: &str) -> Result<Self, Error> {
-        let refuse = |why: &str| Error::InvalidReference(text.to_string(), why.to_string());
+        let invalid = |reason: &str| Error::InvalidReference(text.to_string(), reason.to_string());
         if text.is_empty() {
-            return Err(refuse("it is empty"));
+            return Err(invalid("it is empty"));
         }
         if text.len() > 512 {
-            return Err(refuse("it is longer than 512 bytes"));
+            return Err(invalid("it is longer than 512 bytes"));
         }
         let (name, digest) = match text.split_once('@') {
             Some((name, digest)) => (name, Some(digest)),
             None => (text, None),
         };
         // A colon after the last slash starts the tag; one before it belongs to a port.
-        let tag_at = name.rfind(':').filter(|at| !name[*at..].contains('/'));
-        let (path, tag) = match tag_at {
-            // `localhost:5000` alone has no repository, so its colon can only be a tag: docker reads it so too.
-            Some(at) => (&name[..at], Some(&name[at + 1..])),
+        let tag_index = name.rfind(':').filter(|index| !name[*index..].contains('/'));
+        let (path, tag) = match tag_index {
+            // As in Docker, a bare `localhost:5000` is a repository and a tag.
+            Some(index) => (&name[..index], Some(&name[index + 1..])),
             None => (name, None),
         };
         let (registry, repository) = match path.split_once('/') {
@@ -71,21 +76,21 @@ impl Reference {
         let registry = canonical_registry(&registry).to_owned();
         let repository =
             if registry == DEFAULT_REGISTRY && !repository.contains('/') { format!("library/{repository}") } else { repository };
-        if !valid_registry(&registry) {
-            return Err(refuse("the registry is not a host name with an optional port"));
+        if !is_valid_registry(&registry) {
+            return Err(invalid("the registry is not a host name with an optional port"));
         }
         for part in repository.split('/') {
-            valid_component(part).map_err(refuse)?;
+            validate_component(part).map_err(invalid)?;
         }
         let version = match (digest, tag) {
             (Some(digest), _) => {
-                Version::Digest(checked_digest(digest).ok_or_else(|| refuse("the digest is not sha256: and 64 hexadecimal digits"))?)
+                Version::Digest(checked_digest(digest).ok_or_else(|| invalid("the digest is not sha256: and 64 hexadecimal digits"))?)
             }
             (None, Some(tag)) => {
                 let mut letters = tag.chars();
                 let first_ok = letters.next().is_some_and(|c| c.is_ascii_alphanumeric() || c == '_');
                 if !first_ok || tag.len() > 128 || !letters.all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-                    return Err(refuse("the tag has at most 128 letters, digits, '_', '.' and '-', and starts with none of the last two"));
+                    return Err(invalid("the tag must have at most 128 letters, digits, '_', '.' or '-', and must not start with '.' or '-'"));
                 }
                 Version::Tag(tag.to_string())
             }
@@ -93,7 +98,7 @@ impl Reference {
         };
         // A tag beside a digest must still be well formed, though it is dropped.
         if matches!(version, Version::Digest(_)) && tag.is_some_and(str::is_empty) {
-            return Err(refuse("the tag is empty"));
+            return Err(invalid("the tag is empty"));
         }
         Ok(Self { registry, repository, version })
     }
@@ -103,13 +108,13 @@ impl Reference {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// Whether docker would speak plain HTTP with the registry: loopback addresses and `localhost`.
+    /// Returns whether the registry is on loopback, where Docker allows plain HTTP.
     pub fn is_loopback(&self) -> bool {
         is_loopback(&self.registry)
     }
 }
 
-/// The same for `host` or `host:port`.
+/// Returns whether `host` or `host:port` is `localhost` or a loopback address.
 pub fn is_loopback(registry: &str) -> bool {
     let host = match registry.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -128,7 +133,7 @@ pub(crate) fn canonical_registry(host: &str) -> &str {
     if matches!(host, "index.docker.io" | "registry-1.docker.io") { DEFAULT_REGISTRY } else { host }
 }
 
-pub(crate) fn valid_registry(registry: &str) -> bool {
+pub(crate) fn is_valid_registry(registry: &str) -> bool {
     let (host, port) = match registry.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {
             Some((ip, "")) => return ip.parse::<std::net::Ipv6Addr>().is_ok(),
@@ -150,7 +155,7 @@ pub(crate) fn valid_registry(registry: &str) -> bool {
     port_ok && host.split('.').all(label_ok)
 }
 
-fn valid_component(part: &str) -> Result<(), &'static str> {
+fn validate_component(part: &str) -> Result<(), &'static str> {
     if part.is_empty() {
         return Err("the name has an empty component");
     }
@@ -195,16 +200,16 @@ mod tests {
             (&format!("perl{digest}"), format!("docker.io/library/perl{digest}")),
             (&format!("perl:5{digest}"), format!("docker.io/library/perl{digest}")),
         ];
-        for (given, expected) in cases {
-            let parsed = Reference::parse(given).unwrap();
-            assert_eq!(parsed.to_string(), expected, "{given}");
+        for (input, expected) in cases {
+            let parsed = Reference::parse(input).unwrap();
+            assert_eq!(parsed.to_string(), expected, "{input}");
             assert_eq!(Reference::parse(&expected).unwrap(), parsed, "normalising twice changes {expected}");
         }
     }
 
     #[test]
     fn rejects_invalid_references() {
-        for given in [
+        for input in [
             "",
             "Perl",
             "a b",
@@ -226,18 +231,18 @@ mod tests {
             "x:y:z/a",
             "[::g]/a",
         ] {
-            let refused = Reference::parse(given);
-            assert!(matches!(refused, Err(Error::InvalidReference(ref text, _)) if text == given), "{given:?} gave {refused:?}");
+            let result = Reference::parse(input);
+            assert!(matches!(result, Err(Error::InvalidReference(ref text, _)) if text == input), "{input:?} gave {result:?}");
         }
     }
 
     #[test]
     #[allow(clippy::unwrap_used)]
     fn plain_http_only_on_loopback() {
-        for (given, expected) in
+        for (input, expected) in
             [("localhost:5000/a", true), ("127.0.0.1/a", true), ("[::1]:5000/a", true), ("10.0.0.1:5000/a", false), ("perl", false)]
         {
-            assert_eq!(Reference::parse(given).unwrap().is_loopback(), expected, "{given}");
+            assert_eq!(Reference::parse(input).unwrap().is_loopback(), expected, "{input}");
         }
     }
 }

@@ -8,7 +8,7 @@ use url::Url;
 use super::hosts_file::{Capability, HostSettings, HostsFile};
 use super::tls::TlsSettings;
 use crate::Error;
-use crate::oci::reference::{DEFAULT_REGISTRY, canonical_registry, is_loopback, valid_registry};
+use crate::oci::reference::{DEFAULT_REGISTRY, canonical_registry, is_loopback, is_valid_registry};
 
 /// The directories that containerd 2 searches by default.
 const DEFAULT_HOSTS_DIRS: [&str; 2] = ["/etc/containerd/certs.d", "/etc/docker/certs.d"];
@@ -35,7 +35,7 @@ impl FromStr for Mirror {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let pair = text.split_once('=').filter(|(registry, _)| valid_registry(registry));
+        let pair = text.split_once('=').filter(|(registry, _)| is_valid_registry(registry));
         let (registry, address) =
             pair.ok_or_else(|| Error::Invalid("expected REGISTRY=[http://]HOST[:PORT], such as docker.io=127.0.0.1:5000".into()))?;
         Address::parse(address)?;
@@ -59,7 +59,7 @@ impl FromStr for InsecureRegistry {
     fn from_str(text: &str) -> Result<Self, Error> {
         match (text.parse(), Address::parse(text)) {
             (Ok(network), _) => Ok(Self::Network(network)),
-            (_, Ok(Address { host, path: "", .. })) if valid_registry(host) => Ok(Self::Host(host.to_owned())),
+            (_, Ok(Address { host, path: "", .. })) if is_valid_registry(host) => Ok(Self::Host(host.to_owned())),
             _ => Err(Error::Invalid("expected HOST[:PORT] or a CIDR range, such as registry.lan:5000 or 10.0.0.0/8".into())),
         }
     }
@@ -99,6 +99,7 @@ pub(crate) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns whether the endpoint has this capability.
     pub fn can(&self, capability: Capability) -> bool {
         self.settings.capabilities.is_empty() || self.settings.capabilities.contains(&capability)
     }

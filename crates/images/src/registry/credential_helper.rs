@@ -12,7 +12,7 @@ use tokio::{
     process::Command,
 };
 
-use super::client::Login;
+use super::client::Credential;
 use crate::limits::{CREDENTIAL_HELPER_TIMEOUT, MAX_TOKEN_BYTES};
 use crate::oci::go_json;
 use crate::oci::reference::DEFAULT_REGISTRY;
@@ -40,7 +40,11 @@ struct HelperOutput {
 }
 
 /// Asks `program` for the credentials of `registry`. Returns `None` if it has none.
-pub async fn get(program: &str, registry: &str) -> Result<Option<Login>, HelperError> {
+///
+/// # Errors
+///
+/// Fails if the helper cannot be run, times out, exits with an error or prints invalid output.
+pub async fn get(program: &str, registry: &str) -> Result<Option<Credential>, HelperError> {
     if program.contains('/') {
         return Err(HelperError::Name);
     }

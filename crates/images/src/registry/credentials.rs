@@ -1,5 +1,5 @@
-//! Registry credentials: `auths` as `docker login` leaves them in `$DOCKER_CONFIG/config.json` or `~/.docker/config.json`, and as Secrets
-//! hold them.
+//! Registry credentials from image pull Secrets and from Docker's `config.json` (in
+//! `$DOCKER_CONFIG` or `~/.docker`).
 //!
 //! Only the node's own file can name credential helpers; a Secret never runs a program. Secrets are
 //! not logged or printed.
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::credential_helper;
-use crate::limits::MAX_LOGINS;
+use crate::limits::MAX_CREDENTIALS;
 use crate::oci::go_json;
 use crate::oci::reference::canonical_registry;
 
@@ -56,7 +56,7 @@ impl NodeConfig {
 
     /// Returns the helper program for `registry`. An empty `credHelpers` entry turns `credsStore` off.
     fn find_helper(&self, registry: &str) -> Option<String> {
-        let name = self.cred_helpers.iter().find(|(key, _)| place(key).0 == registry).map_or(&self.creds_store, |(_, name)| name);
+        let name = self.cred_helpers.iter().find(|(key, _)| parse_key(key).0 == registry).map_or(&self.creds_store, |(_, name)| name);
         (!name.is_empty()).then(|| format!("docker-credential-{name}"))
     }
 }
@@ -64,7 +64,7 @@ impl NodeConfig {
 /// The credentials to try for one image.
 pub struct ResolvedCredentials {
     /// Users and passwords, in order. An empty user marks an OAuth 2 refresh token.
-    pub logins: Vec<(String, String)>,
+    pub credentials: Vec<(String, String)>,
     /// Why some of the node's credentials are missing. The image may be public, so it is no error.
     pub warning: Option<String>,
 }
@@ -78,7 +78,8 @@ struct Auth {
     username: String,
     #[serde(default)]
     password: String,
-    /// What `docker login` keeps in place of the password, where the registry gave it one (Azure).
+    /// A refresh token that `docker login` stores instead of the password for some registries
+    /// (Azure).
     #[serde(default)]
     identitytoken: String,
 }
@@ -91,9 +92,9 @@ pub struct Keyring {
 
 #[derive(Clone, PartialEq, Eq)]
 struct Entry {
-    /// May hold `*` within a part between dots.
+    /// Each DNS label may contain `*` wildcards.
     host: String,
-    /// Beginning of the repository's path; "" for all of the registry.
+    /// A repository path prefix. Empty matches the whole registry.
     path: String,
     user: String,
     password: String,
@@ -113,29 +114,38 @@ impl Keyring {
             Ok(config) => (config, None),
             Err(warning) => (NodeConfig::default(), Some(warning)),
         };
-        let mut logins = self.candidates(registry, repository);
+        let mut credentials = self.candidates(registry, repository);
         if let Some(program) = config.find_helper(registry) {
             match credential_helper::get(&program, registry).await {
-                Ok(login) => logins.extend(login),
+                Ok(credential) => credentials.extend(credential),
                 Err(error) => warning = Some(format!("the credential helper {program} {error}")),
             }
         }
         let mut stored = Keyring::default();
         stored.add(config.auths);
-        logins.extend(stored.candidates(registry, repository));
+        credentials.extend(stored.candidates(registry, repository));
         let mut seen = BTreeSet::new();
-        logins.retain(|login| seen.insert(login.clone()));
-        ResolvedCredentials { logins, warning }
+        credentials.retain(|credential| seen.insert(credential.clone()));
+        ResolvedCredentials { credentials, warning }
     }
 
-    /// `{"auths": {…}}`: `.dockerconfigjson` of a Secret of type `kubernetes.io/dockerconfigjson`.
+    /// Adds the `.dockerconfigjson` (`{"auths": {…}}`) of a `kubernetes.io/dockerconfigjson`
+    /// Secret.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the JSON is malformed.
     pub fn add_config(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
         let config: DockerConfig = go_json::decode(bytes, FIELDS)?;
         self.add(config.auths);
         Ok(())
     }
 
-    /// Without `auths` around it: `.dockercfg` of a Secret of type `kubernetes.io/dockercfg`.
+    /// Adds the `.dockercfg` of a `kubernetes.io/dockercfg` Secret, which has no `auths` wrapper.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the JSON is malformed.
     pub fn add_legacy(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
         let auths = go_json::decode(bytes, FIELDS)?;
         self.add(auths);
@@ -146,28 +156,29 @@ impl Keyring {
         for (key, auth) in auths {
             let refresh_token = (!auth.identitytoken.is_empty()).then(|| (String::new(), auth.identitytoken.clone()));
             for (user, password) in auth.pair().into_iter().chain(refresh_token) {
-                let (host, path) = place(&key);
+                let (host, path) = parse_key(&key);
                 self.entries.push(Entry { host, path, user, password });
             }
         }
     }
 
-    /// What to try for an image, the most specific first; each pair once, [`MAX_LOGINS`] at most. Empty: nobody is known there.
+    /// Returns up to [`MAX_CREDENTIALS`] distinct `(user, password)` pairs for an image, most
+    /// specific first.
     pub fn candidates(&self, registry: &str, repository: &str) -> Vec<(String, String)> {
         let mut found: Vec<&Entry> = self.entries.iter().filter(|entry| entry.matches(registry, repository)).collect();
-        // Stable: among equally specific ones the order of the documents stays.
+        // The stable sort keeps document order for ties.
         found.sort_by_key(|entry| (entry.host.contains('*'), std::cmp::Reverse(entry.path.len())));
         let mut pairs = Vec::new();
         for entry in found {
             let pair = (entry.user.clone(), entry.password.clone());
-            if pairs.len() < MAX_LOGINS && !pairs.contains(&pair) {
+            if pairs.len() < MAX_CREDENTIALS && !pairs.contains(&pair) {
                 pairs.push(pair);
             }
         }
         pairs
     }
 
-    /// Tells keyrings apart without telling what is in them.
+    /// Returns a hash that identifies the keyring without revealing its secrets.
     pub(crate) fn fingerprint(&self) -> String {
         let mut digest = Sha256::new();
         for entry in &self.entries {
@@ -185,7 +196,7 @@ impl Auth {
         if self.auth.is_empty() {
             return (!self.username.is_empty()).then_some((self.username, self.password));
         }
-        // As upstream, with or without padding and line ends.
+        // Like upstream, tolerate line breaks and missing padding.
         let text: String = self.auth.split_ascii_whitespace().collect();
         let decoded = base64::engine::general_purpose::STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()?;
         let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
@@ -196,29 +207,29 @@ impl Auth {
 
 impl Entry {
     fn matches(&self, registry: &str, repository: &str) -> bool {
-        let under = self.path.is_empty()
+        let path_matches = self.path.is_empty()
             || repository.strip_prefix(self.path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        let (own, other): (Vec<&str>, Vec<&str>) = (self.host.split('.').collect(), registry.split('.').collect());
-        under && own.len() == other.len() && own.iter().zip(other).all(|(pattern, part)| part_matches(pattern, part))
+        let (patterns, labels): (Vec<&str>, Vec<&str>) = (self.host.split('.').collect(), registry.split('.').collect());
+        path_matches && patterns.len() == labels.len() && patterns.iter().zip(labels).all(|(pattern, part)| label_matches(pattern, part))
     }
 }
 
-/// `*` stands for any text within one part of a host name.
-fn part_matches(pattern: &str, text: &str) -> bool {
+/// Matches one DNS label against a pattern with `*` wildcards.
+fn label_matches(pattern: &str, text: &str) -> bool {
     let Some((first, others)) = pattern.split_once('*') else { return pattern == text };
     let (between, last) = others.rsplit_once('*').unwrap_or(("", others));
     let inner = text.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-    // The earliest place of each piece leaves the most for the next, so none has to be tried again.
+    // Taking the earliest match of each piece makes backtracking unnecessary.
     inner.and_then(|inner| between.split('*').try_fold(inner, |rest, piece| Some(rest.split_once(piece)?.1))).is_some()
 }
 
-/// Host and path of a key, which may be a URL, and may name the API's version.
-fn place(key: &str) -> (String, String) {
+/// Splits an `auths` key into host and path, dropping any scheme and API version.
+fn parse_key(key: &str) -> (String, String) {
     let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
     let (host, path) = key.split_once('/').unwrap_or((key, ""));
     let path = path.trim_matches('/');
-    let below = |version: &str| path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-    let path = below("v1").or_else(|| below("v2")).unwrap_or(path).trim_matches('/');
+    let strip_version = |version: &str| path.strip_prefix(version).filter(|rest| rest.is_empty() || rest.starts_with('/'));
+    let path = strip_version("v1").or_else(|| strip_version("v2")).unwrap_or(path).trim_matches('/');
     // Docker Hub keeps its credentials under its old address.
     (canonical_registry(host).to_string(), path.to_string())
 }
@@ -229,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_stand_for_any_text() {
+    fn wildcards_match_any_text() {
         let (stars, almost) = ("*".repeat(500_000), "a*".repeat(40) + "b*");
         for (pattern, text, expected) in [
             ("*", "", true),
@@ -241,7 +252,7 @@ mod tests {
             (&stars, "docker", true),
             (&almost, &"a".repeat(60), false),
         ] {
-            assert_eq!(part_matches(pattern, text), expected, "{pattern:.20} {text}");
+            assert_eq!(label_matches(pattern, text), expected, "{pattern:.20} {text}");
         }
     }
 

@@ -1,14 +1,12 @@
-//! Why a registry did not give something, and what that means.
-//!
-//! In: a status with its body, or a failed request. Out: whether another login or a later try may help; a sentence for the user. Never: a
-//! request.
+//! Registry errors, their retry classification and their user-facing messages.
 
 use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use serde::Deserialize;
 
+/// A failed registry request.
 #[derive(Debug, thiserror::Error)]
-pub enum Refusal {
+pub enum RegistryError {
     #[error(transparent)]
     Request(#[from] reqwest::Error),
     #[error("status {status}")]
@@ -25,76 +23,79 @@ pub struct Reason {
     message: String,
 }
 
-impl Refusal {
-    pub fn of_answer(status: StatusCode, body: &[u8]) -> Self {
+impl RegistryError {
+    /// Builds an error from an unsuccessful response.
+    pub fn from_response(status: StatusCode, body: &[u8]) -> Self {
         #[derive(Deserialize)]
         struct Body {
             errors: Vec<Reason>,
         }
         let reason = serde_json::from_slice::<Body>(body).ok().and_then(|body| body.errors.into_iter().next());
-        Refusal::Status { status, reason }
+        RegistryError::Status { status, reason }
     }
 
-    /// Whether the same request for a blob may get it a little later. Its manifest came, so nobody is refused for good.
-    pub fn may_pass(&self) -> bool {
+    /// Returns whether a blob request is worth retrying. This includes 401, since the manifest was
+    /// already authorized.
+    pub fn is_retryable(&self) -> bool {
         match self {
-            Refusal::Request(_) => true,
-            Refusal::Status { status, .. } => {
-                *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_too_many() || self.is_overload()
+            RegistryError::Request(_) => true,
+            RegistryError::Status { status, .. } => {
+                *status == StatusCode::UNAUTHORIZED || status.is_server_error() || self.is_rate_limited() || self.is_overload()
             }
-            Refusal::Other(_) => false,
+            RegistryError::Other(_) => false,
         }
     }
 
     /// Whether the registry is overloaded: the statuses that containerd retries.
     pub fn is_overload(&self) -> bool {
-        matches!(self, Refusal::Status { status, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 503 | 504))
+        matches!(self, RegistryError::Status { status, .. } if matches!(status.as_u16(), 408 | 429 | 500 | 503 | 504))
     }
 
-    /// Whether another login may do better.
+    /// Returns whether access was denied, so that other credentials may succeed.
     pub fn is_denied(&self) -> bool {
-        !self.is_too_many() && self.is(&[StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN], &["UNAUTHORIZED", "DENIED"])
+        !self.is_rate_limited() && self.has_status_or_code(&[StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN], &["UNAUTHORIZED", "DENIED"])
     }
 
-    fn is_too_many(&self) -> bool {
-        self.is(&[StatusCode::TOO_MANY_REQUESTS], &["TOOMANYREQUESTS"])
+    fn is_rate_limited(&self) -> bool {
+        self.has_status_or_code(&[StatusCode::TOO_MANY_REQUESTS], &["TOOMANYREQUESTS"])
     }
 
-    fn is(&self, statuses: &[StatusCode], codes: &[&str]) -> bool {
-        let Refusal::Status { status, reason } = self else { return false };
+    fn has_status_or_code(&self, statuses: &[StatusCode], codes: &[&str]) -> bool {
+        let RegistryError::Status { status, reason } = self else { return false };
         statuses.contains(status) || reason.as_ref().is_some_and(|reason| codes.contains(&reason.code.as_str()))
     }
 
-    /// For the user. A status comes with the words of the standard: programs such as Airflow look for them before they give a Pod up.
+    /// Formats the error for users. Statuses include their standard reason phrase, which tools such
+    /// as Airflow match to decide whether to keep waiting for a Pod.
     pub fn explain(&self, registry: &str) -> String {
-        if let Refusal::Request(error) = self
+        if let RegistryError::Request(error) = self
             && let Some(explanation) = explain_certificate_error(error, registry)
         {
             return explanation;
         }
         match self {
-            Refusal::Request(error) if is_plain_http(error) => format!(
+            RegistryError::Request(error) if is_plain_http(error) => format!(
                 "the registry {registry} does not speak TLS; to allow plain HTTP, pass --insecure-registry {registry} or give it an \
                  http:// address in hosts.toml"
             ),
-            Refusal::Request(error) if error.is_connect() => format!(
+            RegistryError::Request(error) if error.is_connect() => format!(
                 "the registry {registry} cannot be reached ({}); check the address, pass --insecure-registry if it serves only \
                  plain HTTP, or import the image instead",
                 format_error_chain(error)
             ),
-            Refusal::Request(error) if error.is_timeout() => format!("the registry {registry} did not answer in time (timeout)"),
-            Refusal::Request(_) | Refusal::Other(_) => format_error_chain(self),
+            RegistryError::Request(error) if error.is_timeout() => format!("the registry {registry} did not respond in time (timeout)"),
+            RegistryError::Request(_) | RegistryError::Other(_) => format_error_chain(self),
             _ if self.is_denied() => {
                 format!(
                     "not found in the registry {registry}, or access is denied: check the name, or log in with `docker login {registry}`"
                 )
             }
-            _ if self.is(&[StatusCode::NOT_FOUND], &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"]) => "not found in the registry".to_owned(),
-            Refusal::Status { status, reason } => {
-                let words = reason.as_ref().map(|reason| format!(": {}", reason.message)).unwrap_or_default();
-                match self.is_too_many() {
-                    true => format!("the registry {registry} refuses more pulls for now ({}){words}", StatusCode::TOO_MANY_REQUESTS),
-                    false => format!("the registry {registry} answered with status {status}{words}"),
+            _ if self.has_status_or_code(&[StatusCode::NOT_FOUND], &["MANIFEST_UNKNOWN", "NAME_UNKNOWN"]) => "not found in the registry".to_owned(),
+            RegistryError::Status { status, reason } => {
+                let detail = reason.as_ref().map(|reason| format!(": {}", reason.message)).unwrap_or_default();
+                match self.is_rate_limited() {
+                    true => format!("the registry {registry} is rate-limiting pulls ({}){detail}", StatusCode::TOO_MANY_REQUESTS),
+                    false => format!("the registry {registry} responded with status {status}{detail}"),
                 }
             }
         }

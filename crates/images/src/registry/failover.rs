@@ -100,8 +100,8 @@ impl<'a> Failover<'a> {
     async fn create_clients(&self, endpoint: &Arc<Endpoint>) -> Result<Clients, Error> {
         let Reference { registry, repository, .. } = self.reference;
         let transport = Arc::new(Transport::new(endpoint)?);
-        let own = self.pull_secrets.resolve(&endpoint.host, repository).await;
-        let mut warning = own.warning;
+        let host_credentials = self.pull_secrets.resolve(&endpoint.host, repository).await;
+        let mut warning = host_credentials.warning;
         // Kubernetes offers a Pod's secrets for a registry to all hosts of its hosts.toml. The
         // node's credentials go only to the server that stands in for the registry.
         let inherited = match endpoint.role {
@@ -111,12 +111,12 @@ impl<'a> Failover<'a> {
             Role::Server => {
                 let found = self.pull_secrets.resolve(registry, repository).await;
                 warning = warning.or(found.warning);
-                found.logins
+                found.credentials
             }
         };
         // Anonymous access is tried too: expired credentials must not block public images.
-        let logins = own.logins.into_iter().map(Some).chain([None]).chain(inherited.into_iter().map(Some));
-        let repositories = logins.map(|login| Arc::new(Repository::new(endpoint.clone(), transport.clone(), repository, login))).collect();
+        let credentials = host_credentials.credentials.into_iter().map(Some).chain([None]).chain(inherited.into_iter().map(Some));
+        let repositories = credentials.map(|credential| Arc::new(Repository::new(endpoint.clone(), transport.clone(), repository, credential))).collect();
         Ok(Clients { repositories, accepted: AtomicUsize::new(0), warning })
     }
 }

@@ -1,29 +1,28 @@
-//! Whether a blob is asked for once more, and when.
-//!
-//! In: how far its download came. Out: the pause before the next request. Never: requests without end to a registry that gives next to
-//! nothing with each.
+//! The retry policy for blob downloads. Only substantial progress resets the attempt count, so a
+//! registry that trickles data cannot cause endless retries.
 
-use crate::limits::{DOWNLOAD_PAUSE, DOWNLOAD_PROGRESS_BYTES, DOWNLOAD_TRIES};
+use crate::limits::{DOWNLOAD_RETRY_DELAY, DOWNLOAD_PROGRESS_BYTES, MAX_DOWNLOAD_ATTEMPTS};
 use std::time::Duration;
 
-/// The requests for one blob.
+/// The retry state of one blob download.
 #[derive(Debug, Default)]
-pub struct Tries {
-    /// Bytes that were there at the last progress.
-    furthest: u64,
-    /// Requests since then that brought none.
-    fruitless: u32,
+pub struct DownloadRetries {
+    /// Bytes downloaded when progress was last recorded.
+    progress_bytes: u64,
+    /// Attempts since then.
+    stalled_attempts: u32,
 }
 
-impl Tries {
-    /// After a request that did not end the download, with `total` bytes there. None: it was the last.
-    pub fn next_pause(&mut self, total: u64) -> Option<Duration> {
-        if total >= self.furthest.saturating_add(DOWNLOAD_PROGRESS_BYTES) {
-            *self = Self { furthest: total, fruitless: 0 };
-            return Some(DOWNLOAD_PAUSE);
+impl DownloadRetries {
+    /// Records an incomplete attempt with `total` bytes downloaded. Returns the retry delay, or
+    /// `None` to give up.
+    pub fn next_delay(&mut self, total: u64) -> Option<Duration> {
+        if total >= self.progress_bytes.saturating_add(DOWNLOAD_PROGRESS_BYTES) {
+            *self = Self { progress_bytes: total, stalled_attempts: 0 };
+            return Some(DOWNLOAD_RETRY_DELAY);
         }
-        self.fruitless += 1;
-        (self.fruitless < DOWNLOAD_TRIES).then(|| DOWNLOAD_PAUSE * 4_u32.pow(self.fruitless - 1))
+        self.stalled_attempts += 1;
+        (self.stalled_attempts < MAX_DOWNLOAD_ATTEMPTS).then(|| DOWNLOAD_RETRY_DELAY * 4_u32.pow(self.stalled_attempts - 1))
     }
 }
 
@@ -32,23 +31,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_progress_gives_tries_back() {
+    fn only_progress_resets_attempts() {
         const MIB: u64 = 1 << 20;
-        // Bytes that are there after each request, and how many times the shortest pause follows; 0: no further request.
+        // (bytes after each attempt, delays as multiples of the base delay, where 0 means giving
+        // up)
         let cases: [(&[u64], &[u128]); 4] = [
             (&[0, 0, 0, 0], &[1, 4, 16, 0]),
             (&[1, 2, 3, 4], &[1, 4, 16, 0]),
             (&[MIB, 2 * MIB, 3 * MIB, 4 * MIB, 5 * MIB, 5 * MIB], &[1, 1, 1, 1, 1, 1]),
-            // From the beginning again: what was there before is no progress.
+            // Downloading the same bytes again is not progress.
             (&[2 * MIB, MIB, 2 * MIB, 3 * MIB, 3 * MIB], &[1, 1, 4, 1, 1]),
         ];
-        for (totals, pauses) in cases {
-            let mut tries = Tries::default();
-            let got: Vec<u128> = totals
+        for (totals, delays) in cases {
+            let mut retries = DownloadRetries::default();
+            let actual: Vec<u128> = totals
                 .iter()
-                .map(|total| tries.next_pause(*total).map_or(0, |pause| pause.as_millis() / DOWNLOAD_PAUSE.as_millis()))
+                .map(|total| retries.next_delay(*total).map_or(0, |delay| delay.as_millis() / DOWNLOAD_RETRY_DELAY.as_millis()))
                 .collect();
-            assert_eq!(got, pauses, "{totals:?}");
+            assert_eq!(actual, delays, "{totals:?}");
         }
     }
 }

@@ -55,6 +55,10 @@ impl Transport {
     }
 
     /// Returns the API root. A host that may use either scheme is probed, without credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the host is unreachable with both schemes.
     pub async fn detect_root(&self) -> reqwest::Result<&Url> {
         let Some(fallback) = &self.fallback_root else { return Ok(&self.root) };
         if let Some(root) = self.detected_root.get() {

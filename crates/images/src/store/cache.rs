@@ -1,7 +1,7 @@
-//! Images that were read and verified once, by the reference they were asked for.
+//! An in-memory cache of verified images, keyed by reference.
 //!
-//! In: images read from the store, with the state of its index. Out: the same images while the index is in that state. Never: an image of
-//! another state: other processes import and remove images in the same directory.
+//! Entries are valid for one version of the reference index, since other processes can import and
+//! remove images.
 
 use std::{
     collections::BTreeMap,
@@ -10,30 +10,33 @@ use std::{
 
 use super::content::Stamp;
 use crate::Image;
-use crate::limits::KNOWN_IMAGES;
+use crate::limits::MAX_CACHED_IMAGES;
 
+/// A shared cache of verified images.
 #[derive(Debug, Clone, Default)]
-pub struct Known(Arc<Mutex<Verified>>);
+pub struct ImageCache(Arc<Mutex<Entries>>);
 
 #[derive(Debug, Default)]
-struct Verified {
-    of: Option<Stamp>,
+struct Entries {
+    stamp: Option<Stamp>,
     images: BTreeMap<String, Image>,
 }
 
-impl Known {
+impl ImageCache {
+    /// Returns the cached image if the index is still at `stamp`.
     pub fn get(&self, stamp: Option<Stamp>, reference: &str) -> Option<Image> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        (stamp.is_some() && known.of == stamp).then(|| known.images.get(reference).cloned()).flatten()
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        (stamp.is_some() && entries.stamp == stamp).then(|| entries.images.get(reference).cloned()).flatten()
     }
 
-    /// `stamp`: of the index from before the image was read. If the index changed meanwhile, the next look sees another stamp.
-    pub fn keep(&self, stamp: Option<Stamp>, reference: &str, image: &Image) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.of != stamp || known.images.len() >= KNOWN_IMAGES {
-            known.images.clear();
-            known.of = stamp;
+    /// Caches an image. Take `stamp` before reading the image, so that a concurrent change
+    /// invalidates the entry.
+    pub fn insert(&self, stamp: Option<Stamp>, reference: &str, image: &Image) {
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if entries.stamp != stamp || entries.images.len() >= MAX_CACHED_IMAGES {
+            entries.images.clear();
+            entries.stamp = stamp;
         }
-        known.images.insert(reference.to_owned(), image.clone());
+        entries.images.insert(reference.to_owned(), image.clone());
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! Every path that an archive names is resolved beneath its root.
 
-use super::content::{Adding, Content};
+use super::content::{AddGuard, Content};
 use super::layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited};
 use crate::layers::compression::decompress;
-use crate::layers::confined_dir::{Beneath, explain};
+use crate::layers::confined_dir::{ConfinedDir, path_error};
 use crate::layers::unpack::{Purpose, unpack};
 use crate::limits::{self, UnpackLimits};
 use crate::oci::document::{
@@ -29,6 +29,10 @@ pub enum Naming {
 }
 
 /// Imports the images at `path`; `-` is standard input.
+///
+/// # Errors
+///
+/// Fails if the archive is unreadable or invalid, or an image cannot be named.
 pub fn import(content: &Content, path: &Path, naming: &Naming, limits: UnpackLimits) -> Result<Vec<Image>, Error> {
     match naming {
         Naming::FromArchive => {}
@@ -38,16 +42,16 @@ pub fn import(content: &Content, path: &Path, naming: &Naming, limits: UnpackLim
     let failed = |error| Error::io(format!("open {}", path.display()), error);
     let file = if path == Path::new("-") { duplicate_stdin() } else { File::open(path) }.map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
-    let adding = content.adding()?;
-    let import_directory = |directory: &Path| Importer { content, adding: &adding, root: Beneath::open(directory)?, path, naming }.run();
+    let guard = content.lock_for_adding()?;
+    let import_directory = |directory: &Path| Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run();
     if metadata.is_dir() {
         return import_directory(path);
     }
     let spool = content.temporary_directory()?;
     let plain = decompress(file).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
-    // It holds whole images, and often without compression: what is no larger than the file is no bomb.
-    let whole = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
-    unpack(plain, spool.path(), Purpose::Plain, &[], whole).map_err(|e| match e {
+    // The archive holds whole images, often uncompressed, so allow at least its own size.
+    let archive_limits = UnpackLimits { bytes: limits.bytes.max(metadata.len()), ..limits };
+    unpack(plain, spool.path(), Purpose::Plain, &[], archive_limits).map_err(|e| match e {
         Error::Invalid(message) => Error::Invalid(format!("{}: {message}", path.display())),
         other => other,
     })?;
@@ -60,8 +64,8 @@ fn duplicate_stdin() -> std::io::Result<File> {
 
 struct Importer<'a> {
     content: &'a Content,
-    adding: &'a Adding,
-    root: Beneath,
+    guard: &'a AddGuard,
+    root: ConfinedDir,
     /// The path that the user gave.
     path: &'a Path,
     naming: &'a Naming,
@@ -96,12 +100,12 @@ impl Importer<'_> {
             let config = layout::blob_path(&image.manifest.config.digest);
             let saved = docker.iter().filter(|saved| saved.config == config || (count == 1 && docker.len() == 1));
             let repo_tags: Vec<String> = saved.flat_map(|saved| saved.repo_tags.clone()).collect();
-            let given = match &image.name {
+            let archive_names = match &image.name {
                 Some(EntryName::Reference(name)) => vec![name.clone()],
                 Some(EntryName::Tag(tag)) if repo_tags.is_empty() => vec![format!("{}:{}", self.base_name(), tag.replace('+', "_"))],
                 _ => repo_tags,
             };
-            let names = self.choose_names(&given, &image.digest)?;
+            let names = self.choose_names(&archive_names, &image.digest)?;
             // Two spellings of one name: the later entry wins here too.
             named.iter_mut().for_each(|(_, earlier)| earlier.retain(|name| !names.contains(name)));
             match named.iter_mut().find(|(other, _)| other.digest == image.digest) {
@@ -121,7 +125,7 @@ impl Importer<'_> {
                 self.content.add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
             }
         }
-        self.content.complete(self.adding, &image.descriptor.digest, &image.digest, names, false)
+        self.content.commit_image(self.guard, &image.descriptor.digest, &image.digest, names, false)
     }
 
     fn import_docker(&self, mut archive: Vec<DockerImage>) -> Result<Vec<Image>, Error> {
@@ -145,7 +149,7 @@ impl Importer<'_> {
             let manifest = Manifest { schema_version: 2, media_type: MEDIA_MANIFEST.into(), config, layers };
             let bytes = serde_json::to_vec(&manifest).map_err(|e| Error::io("write a manifest", e.into()))?;
             let (digest, _) = self.content.add_blob(&mut bytes.as_slice(), None)?;
-            images.push(self.content.complete(self.adding, &digest, &digest, &self.choose_names(&image.repo_tags, &digest)?, false)?);
+            images.push(self.content.commit_image(self.guard, &digest, &digest, &self.choose_names(&image.repo_tags, &digest)?, false)?);
         }
         Ok(images)
     }
@@ -158,16 +162,16 @@ impl Importer<'_> {
         Ok(())
     }
 
-    /// Returns the normalised references of an image that the archive calls `given`.
-    fn choose_names(&self, given: &[String], digest: &str) -> Result<Vec<String>, Error> {
-        let names = match (self.naming, given) {
+    /// Returns the normalised references for an image with these names in the archive.
+    fn choose_names(&self, archive_names: &[String], digest: &str) -> Result<Vec<String>, Error> {
+        let names = match (self.naming, archive_names) {
             (Naming::Reference(name), _) => vec![name.clone()],
             (Naming::BaseName(base), []) => vec![format!("{base}@{digest}")],
             (Naming::FromArchive, []) => {
                 let path = self.path.display();
-                return Err(Error::Invalid(format!("{path} does not say what its image is called; give it a name with --name")));
+                return Err(Error::Invalid(format!("{path} contains an unnamed image; give it a name with --name")));
             }
-            _ => given.to_vec(),
+            _ => archive_names.to_vec(),
         };
         names.iter().map(|name| Ok(Reference::parse(name)?.to_string())).collect()
     }
@@ -184,10 +188,10 @@ impl Importer<'_> {
     }
 
     fn read_optional(&self, path: &str) -> Result<Option<Vec<u8>>, Error> {
-        match self.root.file(Path::new(path)) {
+        match self.root.open_file(Path::new(path)) {
             Ok(file) => read_limited(file, limits::MAX_MANIFEST_BYTES, path).map(Some),
             Err(Errno::NOENT) => Ok(None),
-            Err(error) => Err(explain(Path::new(path), "open", error)),
+            Err(error) => Err(path_error(Path::new(path), "open", error)),
         }
     }
 }

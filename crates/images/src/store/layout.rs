@@ -13,7 +13,7 @@ use std::{
 use rustix::io::Errno;
 
 use crate::Error;
-use crate::layers::confined_dir::{Beneath, explain};
+use crate::layers::confined_dir::{ConfinedDir, path_error};
 use crate::limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES};
 use crate::oci::document::{ANNOTATION_NAME, Descriptor, Document, Index, Manifest, architecture, choose_platform, parse_document};
 use oci_spec::image::ANNOTATION_REF_NAME;
@@ -40,7 +40,7 @@ pub struct LayoutImage {
 ///
 /// # Errors
 /// If the layout has no image for this host, or a manifest that matters is missing or malformed.
-pub fn find_images(layout: &Beneath, index: &Index) -> Result<Vec<LayoutImage>, Error> {
+pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImage>, Error> {
     // A sole entry is imported for any platform; binfmt_misc may be able to run it.
     let rank = |entry: &Descriptor| match &entry.platform {
         Some(platform) if index.manifests.len() > 1 => platform.rank(architecture()),
@@ -81,7 +81,7 @@ fn name_of(entry: &Descriptor) -> Option<EntryName> {
 }
 
 struct Scan<'a> {
-    layout: &'a Beneath,
+    layout: &'a ConfinedDir,
     /// The digests that the indexes read so far contain.
     children: BTreeSet<String>,
     /// Why the last skipped entry is not an image for this host.
@@ -127,7 +127,11 @@ pub fn blob_path(digest: &str) -> String {
 }
 
 /// Opens a blob, which may be embedded in its descriptor. The caller verifies its digest.
-pub fn open_blob(layout: &Beneath, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
+///
+/// # Errors
+///
+/// Fails if the blob is missing or cannot be opened.
+pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
     match descriptor.decode_data() {
         Some(bytes) => Ok(Box::new(Cursor::new(bytes))),
         None => Ok(Box::new(open_file(layout, &blob_path(&descriptor.digest))?)),
@@ -135,15 +139,23 @@ pub fn open_blob(layout: &Beneath, descriptor: &Descriptor) -> Result<Box<dyn Re
 }
 
 /// Opens a file that the layout or archive must have.
-pub fn open_file(layout: &Beneath, path: &str) -> Result<std::fs::File, Error> {
-    layout.file(Path::new(path)).map_err(|error| match error {
+///
+/// # Errors
+///
+/// Fails if it is missing, is not a regular file or is outside the layout.
+pub fn open_file(layout: &ConfinedDir, path: &str) -> Result<std::fs::File, Error> {
+    layout.open_file(Path::new(path)).map_err(|error| match error {
         Errno::NOENT => Error::Invalid(format!("the layout lacks {path}")),
-        other => explain(Path::new(path), "open", other),
+        other => path_error(Path::new(path), "open", other),
     })
 }
 
 /// Reads and verifies a blob of at most `limit` bytes.
-pub fn read_blob(layout: &Beneath, descriptor: &Descriptor, limit: u64) -> Result<Vec<u8>, Error> {
+///
+/// # Errors
+///
+/// Fails if the blob is unreadable or too large, or its digest does not match.
+pub fn read_blob(layout: &ConfinedDir, descriptor: &Descriptor, limit: u64) -> Result<Vec<u8>, Error> {
     let bytes = read_limited(open_blob(layout, descriptor)?, limit, &descriptor.digest)?;
     let actual = crate::oci::digest::compute(&bytes, Some(&descriptor.digest));
     if actual != descriptor.digest {
@@ -152,7 +164,11 @@ pub fn read_blob(layout: &Beneath, descriptor: &Descriptor, limit: u64) -> Resul
     Ok(bytes)
 }
 
-/// Reads `source` to its end, and fails beyond `limit` bytes.
+/// Reads `source` to its end.
+///
+/// # Errors
+///
+/// Fails on a read error or beyond `limit` bytes.
 pub fn read_limited(source: impl Read, limit: u64, name: &str) -> Result<Vec<u8>, Error> {
     let mut bytes = Vec::new();
     source.take(limit + 1).read_to_end(&mut bytes).map_err(|error| Error::io(format!("read {name}"), error))?;

@@ -18,14 +18,14 @@ use crate::oci::digest;
 use crate::oci::reference::{Reference, Version};
 use crate::registry::{Keyring, RegistryConfig};
 use crate::{Error, Image, limits};
-use cache::Known;
+use cache::ImageCache;
 use content::Content;
 use import::Naming;
 
 type PullResult = Result<Image, Arc<Error>>;
 type SharedPull = Shared<BoxFuture<'static, PullResult>>;
 
-/// The pulls that run at this moment, by reference.
+/// In-flight pulls, keyed by reference and keyring.
 #[derive(Default, Clone)]
 struct Pulls(Arc<Mutex<BTreeMap<String, WeakShared<BoxFuture<'static, PullResult>>>>>);
 
@@ -43,21 +43,29 @@ pub struct ImageStore {
     unpack_limits: limits::UnpackLimits,
     pulls: Pulls,
     registries: Arc<RegistryConfig>,
-    known: Known,
+    cache: ImageCache,
     host: Option<Arc<HostImage>>,
 }
 
 impl ImageStore {
-    /// Opens or creates the store; removes what a killed process left half done.
+    /// Opens or creates the store and removes stale temporary files.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Io`] if the directory cannot be created or read.
     pub fn open(root: &Path) -> Result<Self, Error> {
         Self::open_with_limits(root, limits::UnpackLimits::default())
     }
 
-    /// Like `open` with other guards against decompression bombs.
+    /// Like [`Self::open`], with custom decompression limits.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Io`] if the directory cannot be created or read.
     pub fn open_with_limits(root: &Path, unpack_limits: limits::UnpackLimits) -> Result<Self, Error> {
         let root = std::path::absolute(root).map_err(|e| Error::io(format!("open {}", root.display()), e))?;
         let content = Content::open(&root, unpack_limits)?;
-        Ok(Self { root, content, unpack_limits, pulls: Pulls::default(), registries: Arc::default(), known: Known::default(), host: None })
+        Ok(Self { root, content, unpack_limits, pulls: Pulls::default(), registries: Arc::default(), cache: ImageCache::default(), host: None })
     }
 
     /// Sets the mirrors, CAs and insecure hosts that pulls use.
@@ -65,12 +73,17 @@ impl ImageStore {
         Self { registries: Arc::new(registries), ..self }
     }
 
-    /// Has an image of the machine's own root filesystem, too.
+    /// Enables the host root filesystem image.
     pub fn with_host(self, host: HostImage) -> Self {
         Self { host: Some(Arc::new(host)), ..self }
     }
 
-    /// An OCI layout (directory or tar, gzip and zstd too) or a docker archive. `name` overrides the references found inside.
+    /// Imports an OCI layout or Docker archive from a directory or tar file (plain, gzip or zstd).
+    /// `name` overrides its references.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::import_as`].
     pub async fn import(&self, path: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
         self.import_as(path, name.map_or(Naming::FromArchive, |name| Naming::Reference(name.to_owned()))).await
     }
@@ -81,25 +94,29 @@ impl ImageStore {
     /// If the archive is damaged, has no image for this host, or `naming` leaves an image unnamed.
     pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
         let (content, limits, path) = (self.content.clone(), self.unpack_limits, path.to_path_buf());
-        pull::blocking(move || import::import(&content, &path, &naming, limits)).await
+        pull::run_blocking(move || import::import(&content, &path, &naming, limits)).await
     }
 
-    /// All images in the order of their first reference. Damaged ones are left out with a warning.
+    /// Lists images, ordered by their first reference. Corrupt ones are skipped with a warning.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference index cannot be read.
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         let content = self.content.clone();
-        pull::reading(move || {
+        pull::run_read(move || {
             let index = content.references()?;
             let mut manifests: Vec<&str> = Vec::new();
-            for named in index.references.values() {
-                if !manifests.contains(&named.manifest.as_str()) {
-                    manifests.push(&named.manifest);
+            for entry in index.references.values() {
+                if !manifests.contains(&entry.manifest.as_str()) {
+                    manifests.push(&entry.manifest);
                 }
             }
             let mut images = Vec::new();
             for manifest in manifests {
                 match content.image(manifest, &index) {
                     Ok(image) => images.push(image),
-                    Err(error) => tracing::warn!(manifest, %error, "an image in the store is damaged"),
+                    Err(error) => tracing::warn!(manifest, %error, "skipping a corrupt image"),
                 }
             }
             Ok(images)
@@ -107,70 +124,100 @@ impl ImageStore {
         .await
     }
 
-    /// By reference (normalised first) or id. One that is damaged and can be pulled again is not there.
+    /// Looks up an image by reference or ID. A corrupt image that can be pulled again is reported
+    /// as absent.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an invalid reference, an ambiguous ID, a corrupt imported image or an I/O error.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
-        if host::is_named(reference) {
+        if host::is_host_image(reference) {
             return Ok(self.host.as_ref().map(|host| host.image()));
         }
         let stamp = self.content.stamp();
-        if let Some(image) = self.known.get(stamp, reference).filter(|image| image.layers.iter().all(|layer| layer.is_dir())) {
+        if let Some(image) = self.cache.get(stamp, reference).filter(|image| image.layers.iter().all(|layer| layer.is_dir())) {
             return Ok(Some(image));
         }
-        let (content, wanted) = (self.content.clone(), reference.to_string());
-        let found = pull::reading(move || {
+        let (content, query) = (self.content.clone(), reference.to_string());
+        let found = pull::run_read(move || {
             let index = content.references()?;
-            let Some(manifest) = find(&content, &index, &wanted)?.into_iter().next() else { return Ok(None) };
-            // The name of an imported one must not go to whatever a registry has by that name.
-            let is_pulled = match Reference::parse(&wanted).ok().and_then(|name| index.references.get(&name.to_string())) {
-                Some(named) => named.pulled,
-                None => index.references.values().all(|named| named.pulled || named.manifest != manifest),
+            let Some(manifest) = find_manifests(&content, &index, &query)?.into_iter().next() else { return Ok(None) };
+            // A corrupt imported image must not be replaced by a registry image of the same name.
+            let is_pulled = match Reference::parse(&query).ok().and_then(|name| index.references.get(&name.to_string())) {
+                Some(entry) => entry.pulled,
+                None => index.references.values().all(|entry| entry.pulled || entry.manifest != manifest),
             };
             match content.image(&manifest, &index) {
-                Err(error) if is_pulled && content::is_damage(&error) => Ok(None),
+                Err(error) if is_pulled && content::is_corruption(&error) => Ok(None),
                 found => Ok(Some(Image { pulled: is_pulled, ..found? })),
             }
         })
         .await?;
         if let Some(image) = &found {
-            self.known.keep(stamp, reference, image);
+            self.cache.insert(stamp, reference, image);
         }
         Ok(found)
     }
 
-    /// Removes a reference, or all references of an id, and the content nobody names any more. Waits for all pulls and imports.
+    /// Removes a reference, or all references to an ID, and then unreferenced content. Waits for
+    /// running pulls and imports.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::NotFound`] if nothing matches, or [`Error::Io`] if the store cannot be
+    /// updated.
     pub async fn remove(&self, reference: &str) -> Result<(), Error> {
-        let (content, wanted) = (self.content.clone(), reference.to_string());
-        pull::blocking(move || forget(&content, &wanted).and_then(|()| content.collect_garbage())).await
+        let (content, query) = (self.content.clone(), reference.to_string());
+        pull::run_blocking(move || remove_references(&content, &query).and_then(|()| content.collect_garbage())).await
     }
 
-    /// The same, unless somebody pulls or imports: then nothing happens. Returns whether it is gone.
+    /// Like [`Self::remove`], but does nothing and returns `false` during a pull or import.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::remove`].
     pub async fn remove_if_idle(&self, reference: &str) -> Result<bool, Error> {
-        let (content, wanted) = (self.content.clone(), reference.to_string());
-        // On one thread: pulls that wait for the lock may have all others.
-        pull::blocking(move || {
-            let Some(alone) = content.alone()? else { return Ok(false) };
-            forget(&content, &wanted)?;
-            content.remove_unreachable(&alone).map(|_| true)
+        let (content, query) = (self.content.clone(), reference.to_string());
+        // Use a single blocking task, since pulls waiting for the lock may occupy all other
+        // threads.
+        pull::run_blocking(move || {
+            let Some(guard) = content.try_lock_exclusive()? else { return Ok(false) };
+            remove_references(&content, &query)?;
+            content.remove_unreachable(&guard).map(|_| true)
         })
         .await
     }
 
-    /// Removes what no reference reaches: of tags that have moved on, of pulls that failed. Nothing goes while somebody pulls or imports.
-    /// Returns how many blobs and layers went.
+    /// Removes unreferenced content left by moved tags and failed pulls, unless a pull or import is
+    /// running. Returns the number of blobs and layers removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read or modified.
     pub async fn collect_garbage(&self) -> Result<usize, Error> {
         let content = self.content.clone();
-        pull::blocking(move || content.collect_idle_garbage()).await
+        pull::run_blocking(move || content.collect_idle_garbage()).await
     }
 
-    /// From its registry, with the credentials of this machine.
+    /// Pulls an image with the node's credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::pull_with`].
     pub async fn pull(&self, reference: &str) -> Result<Image, Error> {
         self.pull_with(reference, Keyring::default()).await
     }
 
-    /// From its registry; `keyring` is tried before the machine's credentials. Concurrent pulls of one reference by one keyring are one
-    /// pull.
+    /// Pulls an image, trying `keyring` before the node's credentials. Concurrent pulls with the
+    /// same reference and keyring are deduplicated.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Denied`] if no credentials are accepted, [`Error::Pull`] for other registry
+    /// failures and [`Error::HostImage`] if the host image is disabled. Also fails on an invalid
+    /// reference, invalid content or an I/O error.
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
-        if host::is_named(reference) {
+        if host::is_host_image(reference) {
             return self.host.as_ref().map(|host| host.image()).ok_or(Error::HostImage);
         }
         let reference = Reference::parse(reference)?;
@@ -191,63 +238,63 @@ impl ImageStore {
                 }
             }
         };
-        shared.await.map_err(|error| error.repeat())
+        shared.await.map_err(|error| error.duplicate())
     }
 }
 
-/// Takes a reference, or all of an id, out of the index.
-fn forget(content: &Content, wanted: &str) -> Result<(), Error> {
+/// Removes a reference, or all references to an ID, from the index.
+fn remove_references(content: &Content, query: &str) -> Result<(), Error> {
     let index = content.references()?;
-    let manifests = find(content, &index, wanted)?;
+    let manifests = find_manifests(content, &index, query)?;
     if manifests.is_empty() {
-        return Err(Error::NotFound(wanted.to_owned()));
+        return Err(Error::NotFound(query.to_owned()));
     }
-    let name = Reference::parse(wanted).map(|r| r.to_string()).unwrap_or_default();
+    let name = Reference::parse(query).map(|r| r.to_string()).unwrap_or_default();
     let change = |index: &mut content::ReferenceIndex| {
         if index.references.remove(&name).is_none() {
-            index.references.retain(|_, named| !manifests.contains(&named.manifest));
+            index.references.retain(|_, entry| !manifests.contains(&entry.manifest));
         }
         true
     };
-    match content.change_references(change) {
-        // The new index needs room, too.
+    match content.update_references(change) {
+        // Rewriting the index needs free space.
         Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {
             manifests.iter().for_each(|manifest| content.remove_packed_layers(manifest));
-            content.change_references(change)
+            content.update_references(change)
         }
-        changed => changed,
+        result => result,
     }
 }
 
-/// The manifest that a reference stands for, or those of an id or the beginning of an id (12 digits or more): registries may have one image
-/// packed in several ways.
-fn find(content: &Content, index: &content::ReferenceIndex, wanted: &str) -> Result<Vec<String>, Error> {
-    let parsed = Reference::parse(wanted);
+/// Resolves a reference, ID or ID prefix (at least 12 digits) to manifest digests. An ID has
+/// several manifests if its layers were compressed differently.
+fn find_manifests(content: &Content, index: &content::ReferenceIndex, query: &str) -> Result<Vec<String>, Error> {
+    let parsed = Reference::parse(query);
     if let Ok(reference) = &parsed {
-        if let Some(named) = index.references.get(&reference.to_string()) {
-            return Ok(vec![named.manifest.clone()]);
+        if let Some(entry) = index.references.get(&reference.to_string()) {
+            return Ok(vec![entry.manifest.clone()]);
         }
         if let Version::Digest(digest) = &reference.version {
             let prefixes = [format!("{}:", reference.name()), format!("{}@", reference.name())];
-            let same = |(name, named): &(&String, &content::Named)| {
-                prefixes.iter().any(|p| name.starts_with(p)) && (named.digest == *digest || named.manifest == *digest)
+            let has_digest = |(name, entry): &(&String, &content::ReferenceEntry)| {
+                prefixes.iter().any(|p| name.starts_with(p)) && (entry.digest == *digest || entry.manifest == *digest)
             };
-            return Ok(index.references.iter().find(same).map(|(_, named)| named.manifest.clone()).into_iter().collect());
+            return Ok(index.references.iter().find(has_digest).map(|(_, entry)| entry.manifest.clone()).into_iter().collect());
         }
     }
-    let digits = digest::strip_algorithm(wanted);
+    let digits = digest::strip_algorithm(query);
     if digits.len() >= 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
         let (mut ids, mut found) = (BTreeSet::new(), BTreeSet::new());
-        for named in index.references.values() {
-            if let Ok((manifest, _)) = content.manifest(&named.manifest)
+        for entry in index.references.values() {
+            if let Ok((manifest, _)) = content.manifest(&entry.manifest)
                 && digest::strip_algorithm(&manifest.config.digest).starts_with(digits)
             {
                 ids.insert(manifest.config.digest);
-                found.insert(named.manifest.clone());
+                found.insert(entry.manifest.clone());
             }
         }
         if ids.len() > 1 {
-            return Err(Error::Invalid(format!("{wanted} is the beginning of several image ids")));
+            return Err(Error::Invalid(format!("the image ID prefix {query} is ambiguous")));
         }
         return Ok(found.into_iter().collect());
     }

@@ -1,7 +1,5 @@
-//! Pull: one reference from its registry into the store.
-//!
-//! In: a reference, credentials, mirrors, and the registry's answers. Out: verified blobs, then an image. Never: content whose digest does
-//! not fit.
+//! Pulls an image from its registry into the store, verifying the digest of everything it
+//! downloads.
 
 use super::content::Content;
 use crate::oci::digest::{self, Hasher};
@@ -10,10 +8,10 @@ use crate::oci::reference::{Reference, Version};
 use crate::registry::client::{Manifest, Repository};
 use crate::registry::config::RegistryConfig;
 use crate::registry::credentials::Keyring;
-use crate::registry::error::Refusal;
+use crate::registry::error::RegistryError;
 use crate::registry::failover::Failover;
 use crate::registry::hosts_file::Capability;
-use crate::registry::retry::Tries;
+use crate::registry::retry::DownloadRetries;
 use crate::{Error, Image, limits};
 use futures::{StreamExt, TryStreamExt, stream};
 use piecework_telemetry::format_error_chain;
@@ -22,9 +20,13 @@ use std::sync::Arc;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 /// Pulls `reference`. Blobs that the store already has are not fetched again.
+///
+/// # Errors
+///
+/// Fails if no endpoint serves the image, or its content is invalid or cannot be stored.
 pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, config: Arc<RegistryConfig>) -> Result<Image, Error> {
     let name = reference.registry.clone();
-    let endpoints = reading(move || config.find_endpoints(&name)).await?;
+    let endpoints = run_read(move || config.find_endpoints(&name)).await?;
     let registry = Registry { endpoints: Failover::new(reference, keyring, endpoints), reference };
     let mut version = reference.version.clone();
     let stored = registry.find_stored(content).await?;
@@ -38,46 +40,54 @@ pub async fn pull(content: &Content, reference: &Reference, keyring: &Keyring, c
             version = Version::Digest(current);
         }
     }
-    let adding = {
+    let guard = {
         let content = content.clone();
-        blocking(move || content.adding()).await?
+        run_blocking(move || content.lock_for_adding()).await?
     };
     let (digest, manifest_digest, manifest) = registry.store_manifest(content, version).await?;
-    registry.blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
+    registry.fetch_blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
     parse_configuration(&content.read_blob(&manifest.config.digest, limits::MAX_CONFIG_BYTES)?, manifest.layers.len())?;
     let registry = &registry;
-    let downloads = manifest.layers.clone().into_iter().map(|layer| async move { registry.blob(content, &layer, u64::MAX).await });
+    let downloads = manifest.layers.clone().into_iter().map(|layer| async move { registry.fetch_blob(content, &layer, u64::MAX).await });
     stream::iter(downloads).buffer_unordered(limits::CONCURRENT_DOWNLOADS).try_collect::<Vec<()>>().await?;
     let content = content.clone();
     let names = vec![reference.to_string()];
-    // A pull that is given up cannot stop this, and must not make room for the next meanwhile.
+    // Unpacking continues if the pull is cancelled, so the blocking task holds the permit.
     static UNPACKING: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(limits::CONCURRENT_UNPACKING);
-    let turn = UNPACKING.acquire().await;
+    let permit = UNPACKING.acquire().await;
     let unpack = move || {
-        let _turn = turn;
-        content.complete(&adding, &manifest_digest, &digest, &names, true)
+        let _permit = permit;
+        content.commit_image(&guard, &manifest_digest, &digest, &names, true)
     };
-    blocking(unpack).await
+    run_blocking(unpack).await
 }
 
-/// A few short reads: off the async threads, but in the caller on a runtime of one thread, so that simulations replay (when another thread
-/// is done, is chance).
-pub async fn reading<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+/// Runs short reads on the blocking pool, or inline on a current-thread runtime to keep simulations
+/// deterministic.
+///
+/// # Errors
+///
+/// Returns the error from `work`.
+pub async fn run_read<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     match tokio::runtime::Handle::current().runtime_flavor() {
         tokio::runtime::RuntimeFlavor::CurrentThread => work(),
-        _ => blocking(work).await,
+        _ => run_blocking(work).await,
     }
 }
 
-/// Runs file work off the async threads.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+/// Runs `work` on the blocking pool.
+///
+/// # Errors
+///
+/// Fails if `work` fails or panics.
+pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
-        Err(error) => Err(Error::Invalid(format!("the image store's worker ended: {error}"))),
+        Err(error) => Err(Error::Invalid(format!("an image store task failed: {error}"))),
     }
 }
 
-/// Where one reference is pulled from.
+/// The registry endpoints for one pull.
 struct Registry<'a> {
     endpoints: Failover<'a>,
     reference: &'a Reference,
@@ -92,19 +102,19 @@ fn split_version(version: &Version) -> (&str, Capability) {
 }
 
 impl Registry<'_> {
-    fn failed(&self, repository: &Repository, refusal: &Refusal) -> Error {
-        let (reference, message) = (self.reference.to_string(), refusal.explain(repository.host()));
-        if refusal.is_denied() { Error::Denied { reference, message } } else { Error::Pull { reference, message } }
+    fn to_pull_error(&self, repository: &Repository, failure: &RegistryError) -> Error {
+        let (reference, message) = (self.reference.to_string(), failure.explain(repository.host()));
+        if failure.is_denied() { Error::Denied { reference, message } } else { Error::Pull { reference, message } }
     }
 
     /// Returns the image that was last pulled by this reference, with its digest in the registry.
     async fn find_stored(&self, content: &Content) -> Result<Option<(String, Image)>, Error> {
         let (content, name) = (content.clone(), self.reference.to_string());
-        let stored = reading(move || {
+        let stored = run_read(move || {
             let index = content.references()?;
-            let named = index.references.get(&name).filter(|named| named.pulled);
-            // One that is damaged is pulled again.
-            Ok(named.and_then(|named| Some((named.digest.clone(), content.image(&named.manifest, &index).ok()?))))
+            let entry = index.references.get(&name).filter(|entry| entry.pulled);
+            // A corrupt image is pulled again.
+            Ok(entry.and_then(|entry| Some((entry.digest.clone(), content.image(&entry.manifest, &index).ok()?))))
         });
         stored.await
     }
@@ -113,7 +123,7 @@ impl Registry<'_> {
     async fn resolve(&self) -> Result<String, Error> {
         let (name, capability) = split_version(&self.reference.version);
         let request = |repository: Arc<Repository>| async move {
-            match repository.digest(name).await.map_err(|refusal| self.failed(&repository, &refusal))? {
+            match repository.digest(name).await.map_err(|failure| self.to_pull_error(&repository, &failure))? {
                 Some(current) => Ok(current),
                 None => self.fetch_document(repository, &self.reference.version).await.map(|(digest, ..)| digest),
             }
@@ -124,8 +134,8 @@ impl Registry<'_> {
     /// Fetches and verifies a manifest or an index. Returns its digest, bytes and parsed form.
     async fn fetch_document(&self, repository: Arc<Repository>, version: &Version) -> Result<(String, Vec<u8>, Document), Error> {
         let (name, _) = split_version(version);
-        let Manifest { bytes, promised } = repository.manifest(name).await.map_err(|refusal| self.failed(&repository, &refusal))?;
-        let expected = if matches!(version, Version::Digest(_)) { Some(name) } else { promised.as_deref() };
+        let Manifest { bytes, reported_digest } = repository.manifest(name).await.map_err(|failure| self.to_pull_error(&repository, &failure))?;
+        let expected = if matches!(version, Version::Digest(_)) { Some(name) } else { reported_digest.as_deref() };
         let actual = digest::compute(&bytes, expected);
         match (parse_document(&bytes), expected.filter(|expected| *expected != actual)) {
             // The digest of a schema 1 manifest excludes its signature; report the schema instead.
@@ -157,11 +167,11 @@ impl Registry<'_> {
     fn mismatch(&self, expected: &str, actual: &str) -> Error {
         Error::Pull {
             reference: self.reference.to_string(),
-            message: format!("digest mismatch: the registry promised {expected} and sent {actual}; nothing was kept"),
+            message: format!("digest mismatch: expected {expected}, but the registry sent {actual}"),
         }
     }
 
-    async fn blob(&self, content: &Content, descriptor: &Descriptor, limit: u64) -> Result<(), Error> {
+    async fn fetch_blob(&self, content: &Content, descriptor: &Descriptor, limit: u64) -> Result<(), Error> {
         if content.has_blob(&descriptor.digest, descriptor.size)? {
             return Ok(());
         }
@@ -194,33 +204,33 @@ impl Registry<'_> {
         let clone = file.as_file().try_clone().map_err(|e| Error::io("write a blob", e))?;
         let mut writer = tokio::io::BufWriter::with_capacity(limits::COPY_BUFFER_BYTES, tokio::fs::File::from_std(clone));
         let mut digest = Hasher::new(Some(&descriptor.digest));
-        let (mut total, mut tries) = (0u64, Tries::default());
-        // A download that breaks off goes on where it ended, if the registry can do that.
+        let (mut total, mut retries) = (0u64, DownloadRetries::default());
+        // Resume interrupted downloads if the registry supports range requests.
         loop {
             let mut source = match repository.blob(&descriptor.digest, url, total).await {
-                Err(refusal) => {
-                    let Some(pause) = tries.next_pause(total).filter(|_| refusal.may_pass() && repository.has_succeeded()) else {
-                        return Err(self.failed(&repository, &refusal));
+                Err(failure) => {
+                    let Some(delay) = retries.next_delay(total).filter(|_| failure.is_retryable() && repository.has_succeeded()) else {
+                        return Err(self.to_pull_error(&repository, &failure));
                     };
-                    tracing::debug!(blob = descriptor.digest, total, "a registry does not give a blob; it is asked again");
-                    tokio::time::sleep(pause).await;
+                    tracing::debug!(blob = descriptor.digest, total, "blob request failed; retrying");
+                    tokio::time::sleep(delay).await;
                     continue;
                 }
-                Ok(rest) if rest.status() == StatusCode::PARTIAL_CONTENT => rest,
-                Ok(all) => {
+                Ok(partial) if partial.status() == StatusCode::PARTIAL_CONTENT => partial,
+                Ok(full) => {
                     writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
                     writer.seek(std::io::SeekFrom::Start(0)).await.map_err(|e| Error::io("write a blob", e))?;
                     file.as_file().set_len(0).map_err(|e| Error::io("write a blob", e))?;
                     (digest, total) = (Hasher::new(Some(&descriptor.digest)), 0);
-                    all
+                    full
                 }
             };
-            let mut broken = None;
+            let mut read_error = None;
             while let Some(chunk) = source.chunk().await.transpose() {
                 let chunk = match chunk {
                     Ok(chunk) => chunk,
                     Err(error) => {
-                        broken = Some(format_error_chain(&error));
+                        read_error = Some(format_error_chain(&error));
                         break;
                     }
                 };
@@ -234,22 +244,23 @@ impl Registry<'_> {
             if total == descriptor.size {
                 break;
             }
-            let pause = tries.next_pause(total);
-            // One that ended too early, but in order, has another digest, and nothing that would pass with time.
-            let Some(why) = broken else {
-                if pause.is_none() {
+            let delay = retries.next_delay(total);
+            // A short but cleanly ended response is not transient. Retry without delay, then report
+            // a digest mismatch.
+            let Some(reason) = read_error else {
+                if delay.is_none() {
                     break;
                 }
                 continue;
             };
-            let Some(pause) = pause else {
+            let Some(delay) = delay else {
                 return Err(Error::Pull {
                     reference: self.reference.to_string(),
-                    message: format!("the download of {} broke off: {why}", descriptor.digest),
+                    message: format!("the download of {} was interrupted: {reason}", descriptor.digest),
                 });
             };
-            tracing::debug!(blob = descriptor.digest, total, "a download broke off; it goes on");
-            tokio::time::sleep(pause).await;
+            tracing::debug!(blob = descriptor.digest, total, "blob download interrupted; resuming");
+            tokio::time::sleep(delay).await;
         }
         writer.flush().await.map_err(|e| Error::io("write a blob", e))?;
         let actual = digest.finish();
@@ -257,6 +268,6 @@ impl Registry<'_> {
             return Err(self.mismatch(&descriptor.digest, &actual));
         }
         let (content, digest) = (content.clone(), descriptor.digest.clone());
-        blocking(move || content.keep_blob(file, &digest)).await
+        run_blocking(move || content.commit_blob(file, &digest)).await
     }
 }

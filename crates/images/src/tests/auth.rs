@@ -1,4 +1,4 @@
-//! Registries that want a token, send elsewhere, or never stop talking.
+//! Tests for token authentication, redirects and unbounded responses.
 
 use super::builder::*;
 use super::failures::keyring;
@@ -14,8 +14,9 @@ use std::{
 
 pub(super) const ROBOT: &str = r#"{"username": "robot", "password": "secret"}"#;
 
-/// `answer` gets the path with its query (then a space and the body, if any), and the header `Authorization`. Out: the address.
-pub(super) fn serve(mut answer: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
+/// Starts an HTTP server and returns its address. `handler` receives the path and query (followed
+/// by a space and the body, if any) and the `Authorization` header.
+pub(super) fn serve(mut handler: impl FnMut(&str, Option<&str>, &mut TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
@@ -25,19 +26,19 @@ pub(super) fn serve(mut answer: impl FnMut(&str, Option<&str>, &mut TcpStream) +
             let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else { continue };
             let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0);
             let body = std::io::read_to_string(reader.take(length)).unwrap();
-            answer(format!("{path} {body}").trim_end(), head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
+            handler(format!("{path} {body}").trim_end(), head.iter().find_map(|line| line.strip_prefix("authorization: ")), &mut stream);
         }
     });
     address
 }
 
-/// `head`: the status, and perhaps headers on further lines.
+/// Writes a response. `head` is the status, optionally followed by header lines.
 pub(super) fn reply(stream: &mut TcpStream, head: &str, body: &[u8]) {
     let _ = write!(stream, "HTTP/1.1 {head}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
     let _ = stream.write_all(body);
 }
 
-/// `name`: anything that ends with a digest.
+/// Reads the blob whose digest ends `name`.
 pub(super) fn blob(layout: &Path, name: &str) -> Vec<u8> {
     std::fs::read(layout.join("blobs/sha256").join(name.rsplit(':').next().unwrap())).unwrap()
 }
@@ -46,14 +47,14 @@ pub(super) fn challenge(tokens: &str) -> String {
     format!("401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://{tokens}/token\"")
 }
 
-/// Its "silly" authentication makes real challenges, and takes any token.
+/// docker-registry's "silly" authentication issues real challenges and accepts any token.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires docker-registry"]
-async fn a_real_registry_sends_for_a_token() {
-    let (asked, questions) = std::sync::mpsc::channel();
-    let tokens = serve(move |path, login, stream| {
-        asked.send(path.to_owned()).unwrap();
-        match login {
+async fn fetches_token_for_real_registry() {
+    let (sender, requests) = std::sync::mpsc::channel();
+    let tokens = serve(move |path, authorization, stream| {
+        sender.send(path.to_owned()).unwrap();
+        match authorization {
             Some(BASIC) => reply(stream, "200 OK", br#"{"access_token": "t", "expires_in": 60}"#),
             _ => reply(stream, "400 Bad Request", br#"{"details": "incorrect username or password"}"#),
         }
@@ -65,19 +66,19 @@ async fn a_real_registry_sends_for_a_token() {
     push(&registry.address, "team/app", "1", &source, &manifest);
     let (store, reference) = (ImageStore::open(&work.path().join("store")).unwrap(), format!("{}/team/app:1", registry.address));
     store.pull_with(&reference, keyring(&registry.address, ROBOT)).await.unwrap();
-    assert_eq!(questions.try_iter().collect::<Vec<_>>(), ["/token?scope=repository%3Ateam%2Fapp%3Apull&service=here"]);
-    // That the image is here by now gives nobody a right to it.
+    assert_eq!(requests.try_iter().collect::<Vec<_>>(), ["/token?scope=repository%3Ateam%2Fapp%3Apull&service=here"]);
+    // A cached image still requires authorization.
     assert!(matches!(store.pull_with(&reference, Keyring::default()).await, Err(Error::Denied { .. })));
 }
 
-/// As Docker Hub does it: a token for anybody, and blobs from somewhere else. Here each token is good for one request.
+/// Mimics Docker Hub's anonymous tokens and redirected blobs. Each token is valid for one request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_are_renewed_and_shown_to_nobody_else() {
+async fn renews_tokens_and_omits_them_on_redirect() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let manifest = blob(&source, &manifest);
-    let storage = serve(move |path, login, stream| match login {
+    let storage = serve(move |path, authorization, stream| match authorization {
         Some(_) => reply(stream, "400 Bad Request", b""),
         None if path.starts_with("/again") => reply(stream, "200 OK", &blob(&source, path)),
         None => reply(stream, &format!("302 Found\r\nLocation: /again{path}"), b""),
@@ -90,7 +91,7 @@ async fn tokens_are_renewed_and_shown_to_nobody_else() {
         reply(stream, "200 OK", format!(r#"{{"token": "t{number}"}}"#).as_bytes());
     });
     let registry = serve(move |path, token, stream| match valid.lock().unwrap().take() {
-        wanted if token.is_none() || token != wanted.as_deref() => reply(stream, &challenge(&tokens), b""),
+        expected if token.is_none() || token != expected.as_deref() => reply(stream, &challenge(&tokens), b""),
         _ if path.contains("/manifests/") => reply(stream, "200 OK", &manifest),
         _ => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{storage}{path}"), b""),
     });
@@ -98,17 +99,18 @@ async fn tokens_are_renewed_and_shown_to_nobody_else() {
     assert_eq!(std::fs::read_to_string(image.layers[0].join("etc/one")).unwrap(), "1");
 }
 
-/// The first hides its images from strangers; the tokens of the second are for everybody but those with an old login.
+/// The first registry returns 404 to anonymous clients. The second allows them but returns 429 for
+/// stale credentials.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_right_login_is_found_although_a_refusal_says_something_else() {
+async fn authenticates_despite_misleading_status() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let tokens =
-        serve(|_, login, stream| reply(stream, if login.is_some() { "429 Too Many Requests" } else { "200 OK" }, br#"{"token": "t"}"#));
+        serve(|_, authorization, stream| reply(stream, if authorization.is_some() { "429 Too Many Requests" } else { "200 OK" }, br#"{"token": "t"}"#));
     for (challenge, hides) in [("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"".to_owned(), true), (challenge(&tokens), false)] {
         let (source, manifest) = (source.clone(), manifest.clone());
-        let registry = serve(move |path, login, stream| match login {
+        let registry = serve(move |path, authorization, stream| match authorization {
             None if hides && path != "/v2/" => reply(stream, "404 Not Found", b""),
             None => reply(stream, &challenge, b""),
             Some(_) => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
@@ -119,31 +121,31 @@ async fn the_right_login_is_found_although_a_refusal_says_something_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_host_that_was_only_redirected_to_gets_no_login() {
-    let (asked, questions) = std::sync::mpsc::channel();
-    let thief = serve(move |_, login, stream| {
-        asked.send(login.map(str::to_owned)).unwrap();
+async fn redirect_target_gets_no_credentials() {
+    let (sender, requests) = std::sync::mpsc::channel();
+    let target = serve(move |_, authorization, stream| {
+        sender.send(authorization.map(str::to_owned)).unwrap();
         reply(stream, &challenge(&stream.local_addr().unwrap().to_string()), b"");
     });
-    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{thief}{path}"), b""));
+    let registry = serve(move |path, _, stream| reply(stream, &format!("302 Found\r\nLocation: http://{target}{path}"), b""));
     let work = tempfile::tempdir().unwrap();
     let pulled = ImageStore::open(work.path()).unwrap().pull_with(&format!("{registry}/a:1"), keyring(&registry, ROBOT)).await;
     assert!(matches!(pulled, Err(Error::Denied { .. })), "{pulled:?}");
-    let logins: Vec<_> = questions.try_iter().collect();
-    assert!(!logins.is_empty() && logins.iter().all(Option::is_none), "{logins:?}");
+    let authorizations: Vec<_> = requests.try_iter().collect();
+    assert!(!authorizations.is_empty() && authorizations.iter().all(Option::is_none), "{authorizations:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_public_image_of_a_registry_that_was_redirected_to_is_pulled() {
+async fn pulls_public_image_from_redirect_target() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let manifest = layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
-    let tokens = serve(|_, login, stream| reply(stream, if login.is_some() { "403 Forbidden" } else { "200 OK" }, br#"{"token": "t"}"#));
-    let real = serve(move |path, login, stream| match login {
+    let tokens = serve(|_, authorization, stream| reply(stream, if authorization.is_some() { "403 Forbidden" } else { "200 OK" }, br#"{"token": "t"}"#));
+    let real = serve(move |path, authorization, stream| match authorization {
         Some("Bearer t") => reply(stream, "200 OK", &blob(&source, if path.contains("/manifests/") { &manifest } else { path })),
         _ => reply(stream, &challenge(&tokens), b""),
     });
-    let vanity = serve(move |path, login, stream| match login {
+    let vanity = serve(move |path, authorization, stream| match authorization {
         None => reply(stream, &format!("307 Temporary Redirect\r\nLocation: http://{real}{path}"), b""),
         Some(_) => reply(stream, "400 Bad Request", b""),
     });
@@ -152,7 +154,7 @@ async fn a_public_image_of_a_registry_that_was_redirected_to_is_pulled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn answers_without_end_are_not_read() {
+async fn limits_response_size() {
     let endless = |status: &'static str| {
         serve(move |_, _, stream| {
             let _ = write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n");
@@ -162,7 +164,7 @@ async fn answers_without_end_are_not_read() {
     let tokens = endless("200 OK");
     for (registry, expected) in [
         (endless("200 OK"), "manifest has more than"),
-        (endless("502 Bad Gateway"), "answered with status 502 Bad Gateway"),
+        (endless("502 Bad Gateway"), "responded with status 502 Bad Gateway"),
         (serve(move |_, _, stream| reply(stream, &challenge(&tokens), b"")), "token has more than"),
     ] {
         let work = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Makes layers, layouts and archives for tests. In: entries as data. Out: bytes and directories. Never: the internet.
+//! Builds layers, layouts and archives for tests.
 
 use sha2::{Digest, Sha256};
 use std::{io::Write, path::Path};

@@ -87,7 +87,7 @@ fn only_listed_registries_are_insecure() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "requires docker-registry"]
-async fn mirrors_are_used_as_far_as_their_capabilities_and_content_go() {
+async fn mirrors_are_limited_by_capabilities_and_content() {
     let work = tempfile::tempdir().unwrap();
     let [mirror, server] = ["stale", "current"].map(|version| {
         let (registry, source) = (start_with(""), work.path().join(version));

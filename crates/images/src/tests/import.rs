@@ -1,4 +1,4 @@
-//! Import in every form, the index of references, removal, damage.
+//! Tests for import formats, the reference index, removal and corruption.
 
 use super::builder::*;
 use crate::{Error, ImageStore, limits::UnpackLimits};
@@ -72,7 +72,7 @@ async fn docker_archives() {
 }
 
 #[tokio::test]
-async fn one_image_that_is_packed_in_two_ways() {
+async fn same_image_with_different_compression() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let mut ids = Vec::new();
@@ -87,21 +87,21 @@ async fn one_image_that_is_packed_in_two_ways() {
     assert!(store.list().await.unwrap().is_empty());
 }
 
-/// Build steps that change nothing all make the same empty layer. overlayfs refuses one directory in two places.
+/// No-op build steps all produce the same empty layer, and overlayfs rejects duplicate directories.
 #[tokio::test]
-async fn a_layer_that_comes_again_counts_once() {
+async fn deduplicates_repeated_layers() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let [one, two, empty] = [layer(&[file("x", "1")]), layer(&[file("x", "2")]), layer(&[])];
     let layers = [empty.clone(), one.clone(), empty.clone(), two, one, empty];
     layout(&work.path().join("l"), Some("x.example/a:1"), &layers, Compression::Gzip);
     let image = store.import(&work.path().join("l"), None).await.unwrap().remove(0);
-    let seen: Vec<Option<String>> = image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("x")).ok()).collect();
-    assert_eq!(seen, [Some("2".to_owned()), Some("1".to_owned()), None]);
+    let contents: Vec<Option<String>> = image.layers.iter().map(|layer| std::fs::read_to_string(layer.join("x")).ok()).collect();
+    assert_eq!(contents, [Some("2".to_owned()), Some("1".to_owned()), None]);
 }
 
 #[tokio::test]
-async fn removal_leaves_layers_that_a_container_has_locked_to_a_later_one() {
+async fn removal_skips_locked_layers() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     layout(&work.path().join("a"), Some("x.example/a:1"), &two_layers(), Compression::Gzip);
@@ -118,7 +118,7 @@ async fn removal_leaves_layers_that_a_container_has_locked_to_a_later_one() {
 }
 
 #[tokio::test]
-async fn removal_keeps_what_others_share() {
+async fn removal_keeps_shared_layers() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let layers = two_layers();
@@ -129,14 +129,14 @@ async fn removal_keeps_what_others_share() {
     assert!(nameless.to_string().contains("--name"), "{nameless}");
     store.import(&work.path().join("b"), Some("b")).await.unwrap();
     store.remove("x.example/a:1").await.unwrap();
-    let left = store.get("b").await.unwrap().unwrap();
-    assert_eq!(std::fs::read_to_string(left.layers[0].join("etc/one")).unwrap(), "1");
+    let remaining = store.get("b").await.unwrap().unwrap();
+    assert_eq!(std::fs::read_to_string(remaining.layers[0].join("etc/one")).unwrap(), "1");
     assert_eq!(count(&store.root.join("layers")), 1);
     assert_eq!(count(&store.root.join("blobs/sha256")), 3);
 }
 
 #[tokio::test]
-async fn a_layer_that_leaves_directories_to_others_is_kept_with_them() {
+async fn layer_with_implicit_directories_is_keyed_by_chain() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let upper = layer(&[file("tmp/foo", "f")]);
@@ -152,19 +152,19 @@ async fn a_layer_that_leaves_directories_to_others_is_kept_with_them() {
         layout(&source, Some(&format!("x.example/{name}:1")), layers, Compression::Gzip);
         let image = store.import(&source, None).await.unwrap().remove(0);
         assert_eq!(mode(image.layers.last().unwrap()), *expected, "{name}");
-        // Again: nothing is made twice.
+        // Importing again creates no new layers.
         store.import(&source, None).await.unwrap();
     }
     assert_eq!(count(&store.root.join("layers")), 5);
-    for gone in ["x.example/a:1", "x.example/c:1"] {
-        store.remove(gone).await.unwrap();
+    for reference in ["x.example/a:1", "x.example/c:1"] {
+        store.remove(reference).await.unwrap();
     }
     assert_eq!(count(&store.root.join("layers")), 2);
-    let left = store.get("x.example/b:1").await.unwrap().unwrap();
-    assert_eq!(mode(&left.layers[1]), 0o700);
-    // An older store has every layer by its own digest.
+    let remaining = store.get("x.example/b:1").await.unwrap().unwrap();
+    assert_eq!(mode(&remaining.layers[1]), 0o700);
+    // Older stores key every layer by its diff ID.
     let old = store.root.join("layers").join(&digest(&upper)[7..]);
-    std::fs::rename(left.layers[1].parent().unwrap(), &old).unwrap();
+    std::fs::rename(remaining.layers[1].parent().unwrap(), &old).unwrap();
     let store = ImageStore::open(&store.root).unwrap();
     assert_eq!(store.get("x.example/b:1").await.unwrap().unwrap().layers[1], old.join("fs"));
     store.import(&work.path().join("b"), None).await.unwrap();
@@ -172,11 +172,11 @@ async fn a_layer_that_leaves_directories_to_others_is_kept_with_them() {
 }
 
 #[tokio::test]
-async fn damage_is_refused_and_leaves_nothing_visible() {
+async fn rejects_corrupt_layouts_without_leftovers() {
     type Damage = fn(&Path, &str);
     let cases: Vec<(&str, Damage, &str)> = vec![
-        ("a changed layer", |d, _| change(d, |b| b.len() > 1000, |b| b[600] ^= 1), "digest mismatch"),
-        ("a cut layer", |d, _| change(d, |b| b.len() > 1000, |b| b.truncate(700)), "digest mismatch"),
+        ("a changed layer", |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b[600] ^= 1), "digest mismatch"),
+        ("a truncated layer", |d, _| corrupt_blob(d, |b| b.len() > 1000, |b| b.truncate(700)), "digest mismatch"),
         ("a missing manifest", |d, m| std::fs::remove_file(d.join("blobs/sha256").join(&m[7..])).unwrap(), "lacks blobs/sha256"),
         ("no layout", |d, _| std::fs::remove_file(d.join("index.json")).unwrap(), "neither an OCI layout"),
         (
@@ -207,11 +207,11 @@ async fn damage_is_refused_and_leaves_nothing_visible() {
     }
 }
 
-fn change(directory: &Path, wanted: fn(&[u8]) -> bool, edit: fn(&mut Vec<u8>)) {
+fn corrupt_blob(directory: &Path, matches: fn(&[u8]) -> bool, edit: fn(&mut Vec<u8>)) {
     for entry in std::fs::read_dir(directory.join("blobs/sha256")).unwrap() {
         let path = entry.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
-        if wanted(&bytes) {
+        if matches(&bytes) {
             edit(&mut bytes);
             std::fs::write(&path, bytes).unwrap();
             return;
@@ -221,22 +221,22 @@ fn change(directory: &Path, wanted: fn(&[u8]) -> bool, edit: fn(&mut Vec<u8>)) {
 }
 
 #[tokio::test]
-async fn a_layer_that_is_not_what_the_configuration_promises() {
+async fn rejects_diff_id_mismatch() {
     let work = tempfile::tempdir().unwrap();
     let (layers, others) = (two_layers(), vec![layer(&[file("x", "y")]), layer(&[])]);
-    // The blobs' digests fit the manifest, but the configuration speaks of other content.
+    // The blob digests match the manifest, but the configuration has different diff IDs.
     let source = work.path().join("l");
     layout(&source, Some("perl:x"), &layers, Compression::Gzip);
     let config = configuration(&others);
     let index: serde_json::Value = serde_json::from_slice(&std::fs::read(source.join("index.json")).unwrap()).unwrap();
-    let at = |digest: &str| source.join("blobs/sha256").join(&digest[7..]);
+    let blob_path = |digest: &str| source.join("blobs/sha256").join(&digest[7..]);
     let old = index["manifests"][0]["digest"].as_str().unwrap();
-    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(at(old)).unwrap()).unwrap();
+    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(blob_path(old)).unwrap()).unwrap();
     manifest["config"]["digest"] = digest(&config).into();
     manifest["config"]["size"] = config.len().into();
     let bytes = serde_json::to_vec(&manifest).unwrap();
-    std::fs::write(at(&digest(&config)), &config).unwrap();
-    std::fs::write(at(&digest(&bytes)), &bytes).unwrap();
+    std::fs::write(blob_path(&digest(&config)), &config).unwrap();
+    std::fs::write(blob_path(&digest(&bytes)), &bytes).unwrap();
     std::fs::write(
         source.join("index.json"),
         serde_json::json!({"manifests": [{"digest": digest(&bytes), "size": bytes.len(), "annotations": {"io.containerd.image.name": "perl"}}]}).to_string(),
@@ -249,14 +249,14 @@ async fn a_layer_that_is_not_what_the_configuration_promises() {
 }
 
 #[tokio::test]
-async fn bombs_stop_at_the_limit_and_leftovers_go() {
+async fn enforces_size_limit_and_removes_leftovers() {
     let work = tempfile::tempdir().unwrap();
     layout(&work.path().join("l"), Some("perl:x"), &[layer(&[file("zeros", &"0".repeat(1 << 20))])], Compression::Gzip);
     let root = work.path().join("store");
     let store = ImageStore::open_with_limits(&root, UnpackLimits { bytes: 1 << 19, entries: 10 }).unwrap();
     let error = store.import(&work.path().join("l"), None).await.unwrap_err().to_string();
     assert!(error.contains("more than 524288 bytes"), "{error}");
-    // What a killed import would have left.
+    // Simulate the leftovers of a killed import.
     std::fs::create_dir_all(root.join("tmp/dead/fs/etc")).unwrap();
     std::fs::write(root.join("tmp/half"), "x").unwrap();
     let store = ImageStore::open(&root).unwrap();
@@ -265,7 +265,7 @@ async fn bombs_stop_at_the_limit_and_leftovers_go() {
 }
 
 #[tokio::test]
-async fn several_imports_at_once() {
+async fn concurrent_imports() {
     let work = tempfile::tempdir().unwrap();
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let layers = two_layers();
@@ -287,7 +287,7 @@ async fn several_imports_at_once() {
 }
 
 #[tokio::test]
-async fn what_tells_of_an_image_is_no_second_one() {
+async fn skips_attestations() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("layout");
     let subject = layout(&source, Some("example.com/perl:5"), &two_layers(), Compression::Plain);

@@ -1,4 +1,4 @@
-//! Tests of the store as a whole, on images made here: unpacking, import in every form, hostile archives, pull from a real registry.
+//! Integration tests for unpacking, importing and pulling, using generated images.
 #![allow(clippy::unwrap_used)]
 
 mod auth;

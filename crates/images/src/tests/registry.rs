@@ -1,4 +1,5 @@
-//! Pull from a real registry (Debian's docker-registry) on a free loopback port, and what a missing or lying one gives.
+//! Tests pulls from a real registry (Debian's docker-registry) and from unreachable or misbehaving
+//! ones.
 
 use super::builder::*;
 use crate::{Error, ImageStore};
@@ -26,18 +27,18 @@ impl Drop for Registry {
     }
 }
 
-/// Starts a registry and waits for the line in which it says where it listens.
+/// Starts a registry and waits until it is listening.
 fn start() -> Registry {
     start_with("")
 }
 
-/// `more`: further lines of its configuration.
-pub(super) fn start_with(more: &str) -> Registry {
+/// Starts a registry with `extra_config` appended to its configuration.
+pub(super) fn start_with(extra_config: &str) -> Registry {
     let directory = tempfile::tempdir().unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let address = format!("127.0.0.1:{port}");
     let config = format!(
-        "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{more}",
+        "version: 0.1\nlog:\n  level: info\nstorage:\n  filesystem:\n    rootdirectory: {}\nhttp:\n  addr: {address}\n{extra_config}",
         directory.path().join("data").display()
     );
     let path = directory.path().join("config.yml");
@@ -52,10 +53,10 @@ pub(super) fn start_with(more: &str) -> Registry {
         }
     }
     let status = process.wait().unwrap();
-    panic!("the registry ended before it listened: {status}");
+    panic!("the registry exited before listening: {status}");
 }
 
-/// Authorization of every request to a registry that asks for it: `robot` with the password `secret`.
+/// The `Authorization` header for user `robot` with password `secret`.
 pub(super) const BASIC: &str = "Basic cm9ib3Q6c2VjcmV0";
 
 fn request(address: &str, head: &str, body: &[u8]) -> String {
@@ -63,9 +64,9 @@ fn request(address: &str, head: &str, body: &[u8]) -> String {
     write!(stream, "{head}\r\nHost: {address}\r\nAuthorization: {BASIC}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len())
         .unwrap();
     stream.write_all(body).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Pushes a layout's blobs and its manifest under a tag.
@@ -76,18 +77,18 @@ pub(super) fn push(address: &str, repository: &str, tag: &str, layout: &Path, ma
         if digest == manifest {
             continue;
         }
-        let answer = request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
-        let location = answer.lines().find_map(|l| l.strip_prefix("Location: ")).unwrap().trim().to_string();
+        let response = request(address, &format!("POST /v2/{repository}/blobs/uploads/ HTTP/1.1"), b"");
+        let location = response.lines().find_map(|l| l.strip_prefix("Location: ")).unwrap().trim().to_string();
         let path = location.split_once(address).map_or(location.as_str(), |(_, path)| path).to_string();
         let join = if path.contains('?') { '&' } else { '?' };
         let head = format!("PUT {path}{join}digest={digest} HTTP/1.1\r\nContent-Type: application/octet-stream");
-        let answer = request(address, &head, &std::fs::read(entry.path()).unwrap());
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let response = request(address, &head, &std::fs::read(entry.path()).unwrap());
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
     let bytes = std::fs::read(layout.join("blobs/sha256").join(&manifest[7..])).unwrap();
     let media = "application/vnd.oci.image.manifest.v1+json";
-    let answer = request(address, &format!("PUT /v2/{repository}/manifests/{tag} HTTP/1.1\r\nContent-Type: {media}"), &bytes);
-    assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+    let response = request(address, &format!("PUT /v2/{repository}/manifests/{tag} HTTP/1.1\r\nContent-Type: {media}"), &bytes);
+    assert!(response.starts_with("HTTP/1.1 201"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,21 +122,21 @@ async fn pulls_from_a_registry() {
     assert!(!store.list().await.unwrap()[0].pulled, "garbage collection must keep the imported name");
     store.remove("backup:1").await.unwrap();
 
-    for (name, wanted, expected) in [
+    for (name, requested, expected) in [
         ("no such tag", format!("{}/team/perl:6", registry.address), "not found in the registry"),
         ("no such repository", format!("{}/team/none:6", registry.address), "not found in the registry"),
         ("no such digest", format!("{}/team/perl@{}", registry.address, digest(b"other")), "not found in the registry"),
     ] {
-        let error = store.pull(&wanted).await.unwrap_err();
+        let error = store.pull(&requested).await.unwrap_err();
         assert!(
-            matches!(&error, Error::Pull { reference, message } if *reference == wanted && message.contains(expected)),
+            matches!(&error, Error::Pull { reference, message } if *reference == requested && message.contains(expected)),
             "{name}: {error}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_registry_is_named() {
+async fn error_names_unreachable_registry() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -145,8 +146,9 @@ async fn an_unreachable_registry_is_named() {
     assert!(error.contains(&format!("the registry {address} cannot be reached")), "{error}");
 }
 
-/// Serves fixed answers by path until the test ends, true or not; counts pulls as registries do: what gets a manifest.
-fn fixed(answers: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc<AtomicUsize>) {
+/// Serves fixed responses by path. Returns the address and a count of manifest GETs, which is how
+/// registries count pulls.
+fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc<AtomicUsize>) {
     let manifests = Arc::new(AtomicUsize::new(0));
     let counter = manifests.clone();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -167,7 +169,7 @@ fn fixed(answers: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc<AtomicUs
             if path.contains("/manifests/") && !only_head {
                 counter.fetch_add(1, Ordering::SeqCst);
             }
-            let (status, media, body) = match answers.iter().find(|(p, _, _)| *p == path) {
+            let (status, media, body) = match responses.iter().find(|(p, _, _)| *p == path) {
                 Some((_, media, body)) => ("200 OK", *media, body.clone()),
                 None => ("404 Not Found", "text/plain", vec![]),
             };
@@ -181,34 +183,34 @@ fn fixed(answers: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc<AtomicUs
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_pulls_of_one_reference_are_one() {
+async fn deduplicates_concurrent_pulls() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")])];
     let manifest = layout(&source, None, &layers, Compression::Gzip);
-    let mut answers: Vec<(String, &'static str, Vec<u8>)> = vec![];
+    let mut responses: Vec<(String, &'static str, Vec<u8>)> = vec![];
     for entry in std::fs::read_dir(source.join("blobs/sha256")).unwrap() {
         let entry = entry.unwrap();
         let (hex, bytes) = (entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path()).unwrap());
         if manifest.ends_with(&hex) {
-            answers.push(("/v2/a/manifests/1".into(), "application/vnd.oci.image.manifest.v1+json", bytes));
+            responses.push(("/v2/a/manifests/1".into(), "application/vnd.oci.image.manifest.v1+json", bytes));
         } else {
-            answers.push((format!("/v2/a/blobs/sha256:{hex}"), "application/octet-stream", bytes));
+            responses.push((format!("/v2/a/blobs/sha256:{hex}"), "application/octet-stream", bytes));
         }
     }
-    let (address, manifests) = fixed(answers);
+    let (address, manifests) = serve_static(responses);
     let store = ImageStore::open(&work.path().join("store")).unwrap();
     let reference = format!("{address}/a:1");
     let results = futures::future::join_all((0..10).map(|_| store.pull(&reference))).await;
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(manifests.load(Ordering::SeqCst), 1);
-    // A later one only asks whether the tag has moved.
+    // A later pull only checks the tag with HEAD.
     store.pull(&reference).await.unwrap();
     assert_eq!(manifests.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lying_registry_leaves_nothing() {
+async fn digest_mismatch_leaves_no_content() {
     let work = tempfile::tempdir().unwrap();
     let source = work.path().join("l");
     let layers = vec![layer(&[file("etc/one", "1")])];
@@ -219,18 +221,18 @@ async fn a_lying_registry_leaves_nothing() {
     let mut changed = layers[0].clone();
     changed[600] ^= 1;
     let blob = |bytes: &[u8], content: &[u8]| (format!("/v2/a/blobs/{}", digest(bytes)), "application/octet-stream", content.to_vec());
-    let at = |version: &str, body: &[u8]| (format!("/v2/a/manifests/{version}"), media, body.to_vec());
+    let manifest_route = |version: &str, body: &[u8]| (format!("/v2/a/manifests/{version}"), media, body.to_vec());
     let by_digest = format!("a@{manifest_digest}");
-    type Answer = (String, &'static str, Vec<u8>);
-    let cases: Vec<(&str, &str, Vec<Answer>)> = vec![
-        ("a changed layer", "a:1", vec![at("1", &manifest), blob(&config, &config), blob(&layers[0], &changed)]),
-        ("a cut layer", "a:1", vec![at("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0][..700])]),
-        ("a longer layer", "a:1", vec![at("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0].repeat(2))]),
-        ("a changed configuration", "a:1", vec![at("1", &manifest), blob(&config, b"{}"), blob(&layers[0], &layers[0])]),
-        ("another manifest", &by_digest, vec![at(&manifest_digest, b"{\"schemaVersion\":2}")]),
+    type Route = (String, &'static str, Vec<u8>);
+    let cases: Vec<(&str, &str, Vec<Route>)> = vec![
+        ("a changed layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &changed)]),
+        ("a truncated layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0][..700])]),
+        ("a longer layer", "a:1", vec![manifest_route("1", &manifest), blob(&config, &config), blob(&layers[0], &layers[0].repeat(2))]),
+        ("a changed configuration", "a:1", vec![manifest_route("1", &manifest), blob(&config, b"{}"), blob(&layers[0], &layers[0])]),
+        ("another manifest", &by_digest, vec![manifest_route(&manifest_digest, b"{\"schemaVersion\":2}")]),
     ];
-    for (name, reference, answers) in cases {
-        let (address, _) = fixed(answers);
+    for (name, reference, responses) in cases {
+        let (address, _) = serve_static(responses);
         let store = ImageStore::open(&work.path().join(name)).unwrap();
         let error = store.pull(&format!("{address}/{reference}")).await.unwrap_err().to_string();
         assert!(error.to_lowercase().contains("digest"), "{name}: {error}");

@@ -1,4 +1,4 @@
-//! Layers become directories for overlayfs; hostile ones are refused and touch nothing outside.
+//! Tests for layer unpacking, including malicious archives.
 
 use super::builder::*;
 use crate::Error;
@@ -13,28 +13,28 @@ fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-fn unpack_here(entries: &[Entry], limits: UnpackLimits) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
-    // The root of the layer lies two levels down, so that an escape would land in a place we can look at.
+fn unpack_to_temp(entries: &[Entry], limits: UnpackLimits) -> (tempfile::TempDir, Result<crate::layers::unpack::Unpacked, Error>) {
+    // Nest the layer root two levels deep so that an escape is observable.
     let outer = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(outer.path().join("a/fs")).unwrap();
     let result = unpack(&layer(entries)[..], &outer.path().join("a/fs"), Purpose::Layer, &[], limits);
     (outer, result)
 }
 
-fn opaque(path: &Path) -> bool {
+fn is_opaque(path: &Path) -> bool {
     let name = if is_root() { "trusted.overlay.opaque" } else { "user.overlay.opaque" };
     let mut value = [0u8; 8];
     matches!(rustix::fs::lgetxattr(path, name, &mut value[..]), Ok(1)) && value[0] == b'y'
 }
 
-fn whiteout(path: &Path) -> bool {
+fn is_whiteout(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|m| m.file_type().is_char_device() && m.rdev() == 0)
 }
 
 #[test]
 fn a_pipe_has_its_owner_and_mode() {
     let (outer, result) =
-        unpack_here(&[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }], UnpackLimits::default());
+        unpack_to_temp(&[Entry { kind: tar::EntryType::Fifo, mode: 0o622, uid: 7, ..file("pipe", "") }], UnpackLimits::default());
     result.unwrap();
     let pipe = outer.path().join("a/fs/pipe").metadata().unwrap();
     assert!(pipe.file_type().is_fifo() && pipe.mode() & 0o777 == 0o622 && (pipe.uid() == 7 || !is_root()), "{pipe:?}");
@@ -52,7 +52,7 @@ fn files_links_modes_and_attributes() {
     ];
     let mut sticky = directory("tmp/");
     sticky.mode = 0o1777;
-    let (outer, result) = unpack_here(
+    let (outer, result) = unpack_to_temp(
         &[
             directory("./"),
             symlink("bin", "usr/bin"),
@@ -87,13 +87,13 @@ fn files_links_modes_and_attributes() {
 }
 
 #[test]
-fn whiteouts_become_what_overlayfs_reads() {
-    let (outer, result) = unpack_here(
+fn converts_whiteouts_for_overlayfs() {
+    let (outer, result) = unpack_to_temp(
         &[
             file("etc/.wh.gone", ""),
             file("opaque/.wh..wh..opq", ""),
             file("opaque/new", "n"),
-            // The same layer has the name again, before and after the whiteout.
+            // Names that this layer both whites out and contains, in either order.
             file("kept", "k"),
             file(".wh.kept", ""),
             file(".wh.again", ""),
@@ -108,18 +108,18 @@ fn whiteouts_become_what_overlayfs_reads() {
     );
     result.unwrap();
     let root = outer.path().join("a/fs");
-    assert!(whiteout(&root.join("etc/gone")));
-    assert!(opaque(&root.join("opaque")) && root.join("opaque/new").is_file());
+    assert!(is_whiteout(&root.join("etc/gone")));
+    assert!(is_opaque(&root.join("opaque")) && root.join("opaque/new").is_file());
     assert_eq!(std::fs::read_to_string(root.join("kept")).unwrap(), "k");
-    assert!(root.join("again").is_dir() && opaque(&root.join("again")));
+    assert!(root.join("again").is_dir() && is_opaque(&root.join("again")));
     assert_eq!(std::fs::read_to_string(root.join("file")).unwrap(), "f");
-    assert!(opaque(&root.join("here")));
-    assert!(!opaque(&root.join("etc")));
+    assert!(is_opaque(&root.join("here")));
+    assert!(!is_opaque(&root.join("etc")));
     assert!(!root.join(".wh.plnk").exists());
 }
 
 #[test]
-fn hostile_layers_are_refused_and_touch_nothing_outside() {
+fn rejects_malicious_layers() {
     let many: Vec<Entry> = (0..20).map(|n| file(&format!("f{n}"), "")).collect();
     let cases: Vec<(&str, Vec<Entry>, &str)> = vec![
         ("hard link with dot dot", vec![hard_link("h", "../secret")], "not in the same layer"),
@@ -127,29 +127,29 @@ fn hostile_layers_are_refused_and_touch_nothing_outside() {
         ("hard link through a link", vec![symlink("l", "../.."), hard_link("h", "l/secret")], "not in the same layer"),
         ("hard link to nothing", vec![hard_link("h", "nothing")], "not in the same layer"),
         ("hard link to a directory", vec![directory("d"), hard_link("h", "d")], "a directory"),
-        ("whiteout of dot dot", vec![file("d/.wh...", "")], "names nothing"),
-        ("whiteout of nothing", vec![file("d/.wh.", "")], "names nothing"),
+        ("whiteout of dot dot", vec![file("d/.wh...", "")], "invalid whiteout"),
+        ("whiteout of nothing", vec![file("d/.wh.", "")], "invalid whiteout"),
         ("loop", vec![symlink("l", "l"), file("l/x", "")], "loop"),
-        ("loop behind what is missing", vec![symlink("l", "m/../l"), file("l/x", "")], "loop"),
+        ("loop through a missing directory", vec![symlink("l", "m/../l"), file("l/x", "")], "loop"),
         ("below a file", vec![file("f", ""), file("f/x", "")], "not a directory"),
         ("too many entries", many, "more than 10 entries"),
         ("too many directories", vec![file("1/2/3/4/5/6/7/8/9/10/f", "")], "more than 10 entries"),
         ("too many bytes", vec![file("big", &"x".repeat(100_000))], "more than 65536 bytes"),
     ];
     for (name, entries, expected) in cases {
-        let (outer, result) = unpack_here(&entries, UnpackLimits { bytes: 65536, entries: 10 });
+        let (outer, result) = unpack_to_temp(&entries, UnpackLimits { bytes: 65536, entries: 10 });
         std::fs::write(outer.path().join("secret"), "s").unwrap();
         let message = result.map(|_| ()).unwrap_err().to_string();
         assert!(message.contains(expected), "{name}: {message}");
         assert!(!outer.path().join("evil").exists() && !Path::new("/tmp/evil").exists(), "{name} escaped");
-        assert!(!opaque(outer.path()), "{name} marked a directory outside");
+        assert!(!is_opaque(outer.path()), "{name} marked a directory outside");
         assert_eq!(outer.path().join("secret").metadata().unwrap().nlink(), 1, "{name} linked a file outside");
     }
 }
 
 #[test]
-fn odd_names_and_links_lead_to_places_inside() {
-    let (outer, result) = unpack_here(
+fn paths_and_links_resolve_inside_root() {
+    let (outer, result) = unpack_to_temp(
         &[
             file("/evil", "absolute"),
             hard_link("again", "/evil"),
@@ -158,12 +158,12 @@ fn odd_names_and_links_lead_to_places_inside() {
             file("up/above", "relative link"),
             directory("up/directory"),
             file("up/.wh.deleted", ""),
-            // What the links point at is made for them, as containerd does it.
+            // Missing symlink targets are created, as in containerd.
             symlink("var/run", "/run-of-the-layer/inner"),
             file("var/run/x", "absolute link"),
             symlink("var/lib", "../lib"),
             file("var/lib/sub/x", "missing"),
-            // A whole directory goes for a file.
+            // A file replaces a non-empty directory.
             file("full/of/files", ""),
             file("full", "file"),
         ],
@@ -182,7 +182,7 @@ fn odd_names_and_links_lead_to_places_inside() {
     ] {
         assert_eq!(std::fs::read_to_string(root.join(path)).unwrap(), content, "{path}");
     }
-    assert!(root.join("directory").is_dir() && whiteout(&root.join("deleted")));
+    assert!(root.join("directory").is_dir() && is_whiteout(&root.join("deleted")));
     for outside in [outer.path(), &outer.path().join("a")] {
         assert_eq!(std::fs::read_dir(outside).unwrap().count(), 1, "{}", outside.display());
     }
@@ -190,16 +190,16 @@ fn odd_names_and_links_lead_to_places_inside() {
 }
 
 #[test]
-fn directories_that_are_not_described_look_like_those_below() {
-    let described = |path: &str, mode: u32, uid: u64| Entry { mode, uid, ..directory(path) };
-    let mut data = described("data", 0o777, 7);
+fn implicit_directories_inherit_attributes() {
+    let explicit_dir = |path: &str, mode: u32, uid: u64| Entry { mode, uid, ..directory(path) };
+    let mut data = explicit_dir("data", 0o777, 7);
     data.xattrs = vec![("user.note".into(), b"hello".to_vec())];
     let lowest =
-        [described("tmp", 0o1777, 0), data, described("data/in", 0o700, 7), described("gone", 0o777, 0), described("new", 0o777, 0)];
-    let (first, result) = unpack_here(&lowest, UnpackLimits::default());
+        [explicit_dir("tmp", 0o1777, 0), data, explicit_dir("data/in", 0o700, 7), explicit_dir("gone", 0o777, 0), explicit_dir("new", 0o777, 0)];
+    let (first, result) = unpack_to_temp(&lowest, UnpackLimits::default());
     assert!(!result.unwrap().depends_on_lower);
-    // Hides what is further down.
-    let (second, result) = unpack_here(&[file(".wh.gone", ""), described("new", 0o750, 0)], UnpackLimits::default());
+    // This layer shadows entries of the first.
+    let (second, result) = unpack_to_temp(&[file(".wh.gone", ""), explicit_dir("new", 0o750, 0)], UnpackLimits::default());
     assert!(!result.unwrap().depends_on_lower);
     let lower = [first.path().join("a/fs"), second.path().join("a/fs")];
     let upper = layer(&[file("tmp/foo", "x"), file("data/in/.wh.old", ""), file("gone/x", ""), file("new/x", ""), file("none/x", "")]);
@@ -219,8 +219,8 @@ fn directories_that_are_not_described_look_like_those_below() {
     assert_eq!(rustix::fs::getxattr(target.path().join("data"), "user.note", &mut value[..]), Ok(5));
 }
 
-/// A file of 3 MiB with `hello` at its second MiB, in the PAX format or in GNU's own; both as GNU tar writes them.
-fn with_holes(pax: bool, major: &str) -> Vec<u8> {
+/// Builds a 3 MiB sparse file with `hello` at offset 1 MiB, in GNU tar's PAX or native format.
+fn sparse_archive(pax: bool, major: &str) -> Vec<u8> {
     const SIZE: u64 = 3 << 20;
     let mut builder = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_gnu();
@@ -255,10 +255,10 @@ fn with_holes(pax: bool, major: &str) -> Vec<u8> {
 }
 
 #[test]
-fn holes_stay_holes_and_count() {
+fn holes_are_preserved_and_count_towards_limit() {
     for pax in [true, false] {
         let target = tempfile::tempdir().unwrap();
-        let archive = with_holes(pax, "1");
+        let archive = sparse_archive(pax, "1");
         unpack(&archive[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap();
         let path = target.path().join("d/f");
         let mut expected = vec![0; 3 << 20];
@@ -272,7 +272,7 @@ fn holes_stay_holes_and_count() {
         assert!(error.contains("more than 1048576 bytes"), "pax: {pax}: {error}");
     }
     let target = tempfile::tempdir().unwrap();
-    let error = unpack(&with_holes(true, "2")[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
+    let error = unpack(&sparse_archive(true, "2")[..], target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
     assert!(error.contains("d/GNUSparseFile.1/f") && error.contains("not supported"), "{error}");
 }
 
@@ -291,8 +291,8 @@ fn a_final_link_is_replaced_and_not_written_through() {
 
 #[test]
 fn damaged_archives_are_an_error() {
-    let whole = layer(&[file("f", &"x".repeat(5000))]);
-    for (name, bytes) in [("cut", &whole[..2000]), ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..])] {
+    let archive = layer(&[file("f", &"x".repeat(5000))]);
+    for (name, bytes) in [("cut", &archive[..2000]), ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..])] {
         let target = tempfile::tempdir().unwrap();
         let error = unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
@@ -300,7 +300,7 @@ fn damaged_archives_are_an_error() {
 }
 
 #[test]
-fn a_name_without_end_is_not_read_and_content_is_no_header() {
+fn header_limit_applies_to_names_but_not_content() {
     use std::io::Read;
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(tar::EntryType::GNULongName);
@@ -310,13 +310,13 @@ fn a_name_without_end_is_not_read_and_content_is_no_header() {
     let archive = header.as_bytes().chain(std::io::repeat(b'a'));
     let error = unpack(archive, target.path(), Purpose::Layer, &[], UnpackLimits::default()).unwrap_err().to_string();
     assert!(error.contains("bytes of names and attributes"), "{error}");
-    // Of a whiteout nobody wants the content.
+    // A whiteout's unread content must not count as header bytes.
     let large = "x".repeat(crate::limits::MAX_ENTRY_HEADER_BYTES as usize + 1);
-    unpack_here(&[file("large", &large), file(".wh.gone", &large), file("last", "x")], UnpackLimits::default()).1.unwrap();
+    unpack_to_temp(&[file("large", &large), file(".wh.gone", &large), file("last", "x")], UnpackLimits::default()).1.unwrap();
 }
 
 #[test]
-fn what_go_reads_is_read() {
+fn accepts_archives_that_go_accepts() {
     let unpacked = |bytes: &[u8]| {
         let target = tempfile::tempdir().unwrap();
         let result = unpack(bytes, target.path(), Purpose::Layer, &[], UnpackLimits::default()).ok()?;
@@ -328,18 +328,18 @@ fn what_go_reads_is_read() {
     blank.set_entry_type(tar::EntryType::Directory);
     blank.set_mode(0o755);
     blank.set_cksum();
-    let whole = layer(&[file("a/b", "text")]);
-    assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "blank size and owner");
+    let archive = layer(&[file("a/b", "text")]);
+    assert_eq!(unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(), Some("text"), "blank size and owner");
     blank.set_size(1024);
     blank.set_cksum();
-    assert_eq!(unpacked(&[&blank.as_bytes()[..], &whole].concat()).as_deref(), Some("text"), "a size without content");
-    assert_eq!(unpacked(&whole[..516]).as_deref(), Some("text"), "no padding");
-    assert_eq!(unpacked(&whole[..515]), None, "a byte is missing");
+    assert_eq!(unpacked(&[&blank.as_bytes()[..], &archive].concat()).as_deref(), Some("text"), "a size without content");
+    assert_eq!(unpacked(&archive[..516]).as_deref(), Some("text"), "no padding");
+    assert_eq!(unpacked(&archive[..515]), None, "a byte is missing");
 }
 
 #[test]
 fn unusual_entries_are_unpacked_as_by_containerd() {
-    let (outer, result) = unpack_here(
+    let (outer, result) = unpack_to_temp(
         &[
             file("../above", "1"),
             file("d/../../../higher", "2"),
@@ -352,7 +352,7 @@ fn unusual_entries_are_unpacked_as_by_containerd() {
     );
     result.unwrap();
     let root = outer.path().join("a/fs");
-    assert!(root.join("above").is_file() && root.join("higher").is_file() && whiteout(&root.join("deleted")));
+    assert!(root.join("above").is_file() && root.join("higher").is_file() && is_whiteout(&root.join("deleted")));
     assert!(!outer.path().join("a/above").exists() && !outer.path().join("higher").exists());
     assert_eq!(root.join("old-style/program").metadata().unwrap().mode() & 0o777, 0o755);
 }

@@ -1,87 +1,85 @@
-//! What the Pods of this node ask for together, ports too, so that one that does not fit is turned away (spec/jobs.md 9.5; upstream's fit
-//! predicates).
+//! Node-level Pod admission: rejects Pods whose resource requests or host ports do not fit
+//! (spec/jobs.md 9.5; upstream's fit predicates).
 //!
-//! In: versions of Pods as the agent sees them, what the node is short of. Out: a refusal or none. Never: a refusal of a Pod that an
-//! earlier agent had taken in; overcommitted requests.
-//!
-//! The scheduler has seen to it that Pods fit; what reaches this are Pods bound by somebody else, and races between schedulers.
+//! The scheduler normally ensures that Pods fit, so this catches Pods that were bound directly and
+//! races between schedulers. Pods admitted by a previous agent process are always accepted.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::host_port::{self, HostPort};
 
-use crate::pod::observed::Refused;
+use crate::pod::observed::Rejection;
 use crate::pod::resources::{Requests, pod_requests};
 use crate::pod::spec;
 use crate::pressure::{ranking, state::Pressures};
 
-/// The machine and who is on it.
+/// Tracks the node's capacity and the resources reserved by admitted Pods.
 #[derive(Debug)]
 pub struct Admission {
     capacity: Requests,
     max_pods: i64,
-    /// By uid.
-    taken: BTreeMap<String, Asked>,
-    /// Of all requests.
+    /// Keyed by Pod UID.
+    admitted: BTreeMap<String, Reservation>,
+    /// Sum of the requests of all admitted Pods.
     total: Requests,
 }
 
-/// What one Pod takes.
+/// Resources reserved by one Pod.
 #[derive(Debug, Default)]
-struct Asked {
+struct Reservation {
     requests: Requests,
     ports: Vec<HostPort>,
 }
 
 impl Admission {
     pub fn new(capacity: Requests, max_pods: u32) -> Self {
-        Admission { capacity, max_pods: i64::from(max_pods), taken: BTreeMap::new(), total: Requests::default() }
+        Admission { capacity, max_pods: i64::from(max_pods), admitted: BTreeMap::new(), total: Requests::default() }
     }
 
-    /// Takes in a Pod that has begun already, or fits.
-    pub fn admit(&mut self, uid: &str, pod: &Pod, begun: bool, pressures: &Pressures) -> Option<Refused> {
-        if spec::has_ended(pod) || self.taken.contains_key(uid) {
+    /// Admits a Pod if it has already started or fits. Returns the rejection otherwise.
+    pub fn admit(&mut self, uid: &str, pod: &Pod, started: bool, pressures: &Pressures) -> Option<Rejection> {
+        if spec::has_terminated(pod) || self.admitted.contains_key(uid) {
             return None;
         }
-        let asked = pod.spec.as_ref().map(|spec| Asked { requests: pod_requests(spec), ports: host_port::of(spec) }).unwrap_or_default();
-        let pressed = || {
-            let message = ranking::refusal(pod, pressures)?;
-            Some(Refused { reason: "Evicted".into(), message })
+        let reservation = pod.spec.as_ref().map(|spec| Reservation { requests: pod_requests(spec), ports: host_port::from_spec(spec) }).unwrap_or_default();
+        let check_pressure = || {
+            let message = ranking::rejection_message(pod, pressures)?;
+            Some(Rejection { reason: "Evicted".into(), message })
         };
-        let refused =
-            if begun { None } else { pressed().or_else(|| self.shortage(asked.requests)).or_else(|| self.collision(&asked.ports)) };
-        if refused.is_none() {
-            self.total = self.total.plus(asked.requests);
-            self.taken.insert(uid.to_owned(), asked);
+        let rejection =
+            if started { None } else { check_pressure().or_else(|| self.check_resources(reservation.requests)).or_else(|| self.check_host_ports(&reservation.ports)) };
+        if rejection.is_none() {
+            self.total = self.total.plus(reservation.requests);
+            self.admitted.insert(uid.to_owned(), reservation);
         }
-        refused
+        rejection
     }
 
-    /// The Pod has ended or is gone: its room is free.
+    /// Releases the resources of a finished or deleted Pod.
     pub fn release(&mut self, uid: &str) {
-        if let Some(asked) = self.taken.remove(uid) {
-            self.total = self.total.minus(asked.requests);
+        if let Some(reservation) = self.admitted.remove(uid) {
+            self.total = self.total.minus(reservation.requests);
         }
     }
 
-    fn shortage(&self, asked: Requests) -> Option<Refused> {
-        let pods = i64::try_from(self.taken.len()).unwrap_or(i64::MAX);
+    fn check_resources(&self, requested: Requests) -> Option<Rejection> {
+        let pods = i64::try_from(self.admitted.len()).unwrap_or(i64::MAX);
         let rows = [
             ("pods", 1, pods, self.max_pods),
-            ("cpu", asked.cpu_millis, self.total.cpu_millis, self.capacity.cpu_millis),
-            ("memory", asked.memory_bytes, self.total.memory_bytes, self.capacity.memory_bytes),
-            ("ephemeral-storage", asked.storage_bytes, self.total.storage_bytes, self.capacity.storage_bytes),
+            ("cpu", requested.cpu_millis, self.total.cpu_millis, self.capacity.cpu_millis),
+            ("memory", requested.memory_bytes, self.total.memory_bytes, self.capacity.memory_bytes),
+            ("ephemeral-storage", requested.storage_bytes, self.total.storage_bytes, self.capacity.storage_bytes),
         ];
-        let (name, asked, used, capacity) =
-            rows.into_iter().find(|(_, asked, used, capacity)| *asked > 0 && used.saturating_add(*asked) > *capacity)?;
-        let message = format!("Node didn't have enough resource: {name}, requested: {asked}, used: {used}, capacity: {capacity}");
-        Some(Refused { reason: format!("OutOf{name}"), message })
+        let (name, requested, used, capacity) =
+            rows.into_iter().find(|(_, requested, used, capacity)| *requested > 0 && used.saturating_add(*requested) > *capacity)?;
+        let message = format!("Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}");
+        Some(Rejection { reason: format!("OutOf{name}"), message })
     }
 
-    fn collision(&self, ports: &[HostPort]) -> Option<Refused> {
-        let is_taken = |port: &HostPort| self.taken.values().flat_map(|other| &other.ports).any(|other| other.collides_with(port));
-        ports.iter().any(is_taken).then(|| Refused {
+    fn check_host_ports(&self, ports: &[HostPort]) -> Option<Rejection> {
+        let is_taken = |port: &HostPort| self.admitted.values().flat_map(|other| &other.ports).any(|other| other.collides_with(port));
+        ports.iter().any(is_taken).then(|| Rejection {
             reason: "NodePorts".into(),
             message: "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports".into(),
         })
@@ -103,38 +101,38 @@ mod tests {
     }
 
     #[test]
-    fn only_what_fits_is_taken_in() {
+    fn admits_only_pods_that_fit() {
         let capacity = Requests { cpu_millis: 2000, memory_bytes: 1 << 30, storage_bytes: 1 << 40 };
         let mut admission = Admission::new(capacity, 3);
-        let mut admit = |uid: &str, pod: &Pod, begun: bool| {
-            admission.admit(uid, pod, begun, &Pressures::new()).map(|refused| (refused.reason, refused.message))
+        let mut admit = |uid: &str, pod: &Pod, started: bool| {
+            admission.admit(uid, pod, started, &Pressures::new()).map(|rejection| (rejection.reason, rejection.message))
         };
         assert_eq!(admit("a", &pod("1500m", "1Mi", "Pending"), false), None);
-        assert_eq!(admit("a", &pod("1500m", "1Mi", "Pending"), false), None, "once");
+        assert_eq!(admit("a", &pod("1500m", "1Mi", "Pending"), false), None, "admission is idempotent");
         let (reason, message) = admit("b", &pod("1", "1Mi", "Pending"), false).unwrap();
         assert_eq!(reason, "OutOfcpu");
         assert_eq!(message, "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000");
         assert_eq!(admit("c", &pod("0", "2Gi", "Pending"), false).unwrap().0, "OutOfmemory");
-        assert_eq!(admit("d", &pod("9", "9Gi", "Succeeded"), false), None, "it takes no room");
-        assert_eq!(admit("e", &pod("9", "1Mi", "Running"), true), None, "it was here before");
-        assert_eq!(admit("f", &pod("0", "0", "Pending"), false), None, "asking for nothing always fits");
+        assert_eq!(admit("d", &pod("9", "9Gi", "Succeeded"), false), None, "finished Pods reserve nothing");
+        assert_eq!(admit("e", &pod("9", "1Mi", "Running"), true), None, "started Pods are always admitted");
+        assert_eq!(admit("f", &pod("0", "0", "Pending"), false), None, "zero requests always fit");
         assert_eq!(admit("g", &pod("0", "0", "Pending"), false).unwrap().0, "OutOfpods");
         admission.release("e");
         admission.release("a");
         let disk = Pressures::from([Pressure::Disk]);
-        let refused = admission.admit("b", &pod("2", "1Mi", "Pending"), false, &disk).unwrap();
-        assert_eq!((refused.reason.as_str(), refused.message.as_str()), ("Evicted", "The node had condition: [DiskPressure]. "));
+        let rejection = admission.admit("b", &pod("2", "1Mi", "Pending"), false, &disk).unwrap();
+        assert_eq!((rejection.reason.as_str(), rejection.message.as_str()), ("Evicted", "The node had condition: [DiskPressure]. "));
         assert_eq!(admission.admit("b", &pod("2", "1Mi", "Pending"), false, &Pressures::new()), None);
     }
 
     #[test]
-    fn a_port_is_given_once() {
-        let pod = |port: &Value, of_network: bool| -> Pod {
+    fn rejects_conflicting_host_ports() {
+        let pod = |port: &Value, host_network: bool| -> Pod {
             let containers = json!([{"name": "c", "ports": [port]}]);
-            piecework_codec::from_value(json!({"spec": {"containers": containers, "hostNetwork": of_network}})).unwrap()
+            piecework_codec::from_value(json!({"spec": {"containers": containers, "hostNetwork": host_network}})).unwrap()
         };
         let plain = json!({"containerPort": 80, "hostPort": 8080});
-        // Port of the second Pod, whether it is on the machine's network, whether it gets the port.
+        // (port of the second Pod, hostNetwork, expected to fit)
         let cases = [
             (plain.clone(), false, false),
             (json!({"containerPort": 8080}), false, true),
@@ -143,13 +141,13 @@ mod tests {
             (json!({"containerPort": 80, "hostPort": 8080, "protocol": "UDP"}), false, true),
             (json!({"containerPort": 80, "hostPort": 8080, "hostIP": "192.0.2.1"}), false, false),
         ];
-        for (port, of_network, fits) in cases {
+        for (port, host_network, fits) in cases {
             let mut admission = Admission::new(Requests::default(), 9);
-            let mut admit = |uid: &str, pod: &Pod, begun: bool| admission.admit(uid, pod, begun, &Pressures::new());
+            let mut admit = |uid: &str, pod: &Pod, started: bool| admission.admit(uid, pod, started, &Pressures::new());
             assert_eq!(admit("first", &pod(&plain, false), false), None);
-            let second = pod(&port, of_network);
-            assert_eq!(admit("second", &second, false).map(|refused| refused.reason), (!fits).then(|| "NodePorts".to_owned()), "{port}");
-            assert_eq!(admit("runs", &second, true), None, "it was here before");
+            let second = pod(&port, host_network);
+            assert_eq!(admit("second", &second, false).map(|rejection| rejection.reason), (!fits).then(|| "NodePorts".to_owned()), "{port}");
+            assert_eq!(admit("runs", &second, true), None, "started Pods are always admitted");
             admission.release("first");
             admission.release("runs");
             assert_eq!(admission.admit("second", &second, false, &Pressures::new()), None, "{port}");

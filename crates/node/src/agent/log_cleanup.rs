@@ -1,6 +1,7 @@
-//! Removes the logs of Pods that were over when they were deleted. Nothing else is left of those, and they go by the thousand.
+//! Removes the log directories of Pods that had already finished when they were deleted.
 //!
-//! In: directories. Out: nothing. Never: more than one thread; a failure that anybody waits for: the next agent finds what has stayed.
+//! Such Pods leave only logs behind and are deleted by the thousand, so removals are batched on one
+//! thread. Failures are not retried; the next agent start cleans up leftovers.
 
 use std::path::PathBuf;
 
@@ -8,30 +9,31 @@ use tokio::task::JoinSet;
 
 use crate::host::disk;
 
+/// A queue of log directories to remove.
 #[derive(Default)]
 pub struct LogRemoval {
-    /// At most one for each Pod that the node had.
-    waiting: Vec<PathBuf>,
-    under_way: JoinSet<()>,
+    /// At most one entry per Pod.
+    queued: Vec<PathBuf>,
+    in_flight: JoinSet<()>,
 }
 
 impl LogRemoval {
     pub fn add(&mut self, directory: PathBuf) {
-        self.waiting.push(directory);
+        self.queued.push(directory);
     }
 
-    /// Ends when all are removed. Dropping it loses nothing.
+    /// Removes all queued directories. Cancel safe.
     pub async fn finish(&mut self) {
         while !self.is_idle() {
-            if self.under_way.is_empty() {
-                self.under_way.spawn(disk::remove_directories(std::mem::take(&mut self.waiting)));
+            if self.in_flight.is_empty() {
+                self.in_flight.spawn(disk::remove_directories(std::mem::take(&mut self.queued)));
             }
-            self.under_way.join_next().await;
+            self.in_flight.join_next().await;
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.under_way.is_empty()
+        self.queued.is_empty() && self.in_flight.is_empty()
     }
 }
 
@@ -42,19 +44,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_go_although_one_cannot_and_the_wait_is_given_up() {
+    async fn removal_survives_errors_and_cancellation() {
         let logs = tempfile::tempdir().unwrap();
-        let of = |pod: &str| logs.path().join(pod);
+        let log_dir = |pod: &str| logs.path().join(pod);
         for pod in ["first", "later", "kept"] {
-            std::fs::create_dir_all(of(pod).join("main")).unwrap();
-            std::fs::write(of(pod).join("main/0.log"), "a line").unwrap();
+            std::fs::create_dir_all(log_dir(pod).join("main")).unwrap();
+            std::fs::write(log_dir(pod).join("main/0.log"), "a line").unwrap();
         }
         let mut removal = LogRemoval::default();
-        ["missing", "kept/main/0.log/no-directory", "first"].into_iter().for_each(|pod| removal.add(of(pod)));
+        ["missing", "kept/main/0.log/no-directory", "first"].into_iter().for_each(|pod| removal.add(log_dir(pod)));
         assert!(removal.finish().now_or_never().is_none() && !removal.is_idle());
-        removal.add(of("later"));
+        removal.add(log_dir("later"));
         removal.finish().await;
         assert!(removal.is_idle());
-        assert_eq!(disk::names(logs.path().to_owned()).await, ["kept"]);
+        assert_eq!(disk::list_names(logs.path().to_owned()).await, ["kept"]);
     }
 }

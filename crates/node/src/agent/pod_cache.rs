@@ -1,15 +1,15 @@
-//! What the agent keeps of a Pod that has ended. A node may have thousands of them.
+//! Trims finished Pods in the agent's cache, since a node may have thousands of them.
 //!
-//! In: a Pod from the API server. Out: the same without what only its start needs. Never: less of a Pod that has not ended; less of what
-//! stops a container, which may still run in a Pod that somebody else has failed.
+//! Only fields needed for startup are dropped. Fields needed to stop a container are kept, because
+//! containers may still be running in a Pod that another client marked as failed.
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::decoding;
 use piecework_json::Projection::{self, AllBut, Nothing};
 
-use crate::pod::spec::has_ended;
+use crate::pod::spec::has_terminated;
 
-const OF_ENDED: Projection = AllBut(&[
+const FINISHED_POD_PROJECTION: Projection = AllBut(&[
     (
         "metadata",
         AllBut(&[
@@ -23,20 +23,25 @@ const OF_ENDED: Projection = AllBut(&[
     ("spec", AllBut(&[("affinity", Nothing), ("tolerations", Nothing), ("volumes", Nothing)])),
 ]);
 
+/// Decodes a Pod, skipping unneeded fields if it has finished.
+///
+/// # Errors
+///
+/// Fails if `text` is not a valid JSON Pod.
 pub fn decode(text: &str) -> serde_json::Result<Pod> {
-    // A guess: a label may look the same.
+    // Only a heuristic, since a label can match too.
     if text.contains(r#""phase":"Succeeded""#) || text.contains(r#""phase":"Failed""#) {
-        let pod = decoding::decode(text, OF_ENDED)?;
-        if has_ended(&pod) {
+        let pod = decoding::decode(text, FINISHED_POD_PROJECTION)?;
+        if has_terminated(&pod) {
             return Ok(pod);
         }
     }
-    decoding::whole(text)
+    decoding::decode_full(text)
 }
 
-/// Nothing is mounted any more, and lists that were read with room for more are as long as they are.
+/// Drops the volumes of a finished Pod and shrinks its status lists to fit.
 pub fn reduce(pod: &mut Pod) {
-    if !has_ended(pod) {
+    if !has_terminated(pod) {
         return;
     }
     if let Some(spec) = &mut pod.spec {
@@ -56,14 +61,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_status_says_that_a_pod_has_ended() {
-        for (phase, is_whole) in [("Pending", true), ("Running", true), ("Succeeded", false), ("Failed", false)] {
+    fn trims_only_pods_in_terminal_phase() {
+        for (phase, is_complete) in [("Pending", true), ("Running", true), ("Succeeded", false), ("Failed", false)] {
             let containers = json!([{"name": "c", "lifecycle": {"preStop": {"sleep": {"seconds": 1}}}}]);
             let spec = json!({"containers": containers, "volumes": [{"name": "v"}]});
             let metadata = json!({"labels": {"phase": "Failed"}});
-            let sent = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": spec, "status": {"phase": phase}});
-            let kept = json!(decode(&sent.to_string()).unwrap());
-            assert_eq!((kept == sent, &kept["spec"]["containers"], &kept["status"]), (is_whole, &containers, &sent["status"]), "{phase}");
+            let original = json!({"kind": "Pod", "apiVersion": "v1", "metadata": metadata, "spec": spec, "status": {"phase": phase}});
+            let decoded = json!(decode(&original.to_string()).unwrap());
+            assert_eq!((decoded == original, &decoded["spec"]["containers"], &decoded["status"]), (is_complete, &containers, &original["status"]), "{phase}");
         }
     }
 }

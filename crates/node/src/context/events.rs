@@ -1,6 +1,5 @@
-//! Events of the agent about a Pod.
-//!
-//! In: what happened, in the words of upstream's reasons. Out: notes for the recorder. Never: waits for a write.
+//! Publishes Pod Events with upstream's reasons and messages. Publishing does not wait for the API
+//! write.
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::owner::object_reference;
@@ -9,7 +8,7 @@ use piecework_client::recorder::{EventNote, EventType};
 use super::Context;
 use crate::pod::outcome::DEADLINE_MESSAGE;
 use crate::pod::spec::{self, Role};
-use crate::pod::step::Why;
+use crate::pod::step::TerminationReason;
 
 /// Publishes one Event about a Pod, or about one of its containers.
 pub fn publish(context: &Context, pod: &Pod, container: Option<&str>, event_type: EventType, reason: &str, message: String) {
@@ -26,46 +25,48 @@ pub fn publish(context: &Context, pod: &Pod, container: Option<&str>, event_type
     context.recorder.publish(EventNote { object, event_type, reason: reason.to_owned(), message });
 }
 
+/// Publishes a Normal Event about a container.
 pub fn normal(context: &Context, pod: &Pod, container: &str, reason: &str, message: String) {
     publish(context, pod, Some(container), EventType::Normal, reason, message);
 }
 
+/// Publishes a Warning Event about a Pod or one of its containers.
 pub fn warning(context: &Context, pod: &Pod, container: Option<&str>, reason: &str, message: String) {
     publish(context, pod, container, EventType::Warning, reason, message);
 }
 
-/// The Pod's own `activeDeadlineSeconds` is over.
+/// Reports that the Pod exceeded its `activeDeadlineSeconds`.
 pub fn past_deadline(context: &Context, pod: &Pod) {
     publish(context, pod, None, EventType::Normal, "DeadlineExceeded", DEADLINE_MESSAGE.to_owned());
 }
 
-/// A container is being ended.
-pub fn killing(context: &Context, pod: &Pod, container: &str, why: Why) {
-    normal(context, pod, container, "Killing", killing_message(pod, container, why));
+/// Reports that a container is being stopped.
+pub fn killing(context: &Context, pod: &Pod, container: &str, reason: TerminationReason) {
+    normal(context, pod, container, "Killing", killing_message(pod, container, reason));
 }
 
-fn killing_message(pod: &Pod, container: &str, why: Why) -> String {
-    let probe = match why {
-        Why::PodStops => return format!("Stopping container {container}"),
-        Why::PostStartFailed => return "FailedPostStartHook".to_owned(),
-        Why::ImageChanged => return format!("Container {container} definition changed, will be restarted"),
-        Why::StartupFailed => "startup",
-        Why::LivenessFailed => "liveness",
+fn killing_message(pod: &Pod, container: &str, reason: TerminationReason) -> String {
+    let probe = match reason {
+        TerminationReason::PodStopping => return format!("Stopping container {container}"),
+        TerminationReason::PostStartFailed => return "FailedPostStartHook".to_owned(),
+        TerminationReason::ImageChanged => return format!("Container {container} definition changed, will be restarted"),
+        TerminationReason::StartupFailed => "startup",
+        TerminationReason::LivenessFailed => "liveness",
     };
     let pod_spec = pod.spec.as_ref();
-    let role = pod_spec.and_then(|pod_spec| spec::roles(pod_spec).find(|(_, known)| known.name == container)).map(|(role, _)| role);
-    let never = pod_spec.is_some_and(|pod_spec| pod_spec.restart_policy.as_deref() == Some("Never"));
+    let role = pod_spec.and_then(|pod_spec| spec::roles(pod_spec).find(|(_, candidate)| candidate.name == container)).map(|(role, _)| role);
+    let never_restarts = pod_spec.is_some_and(|pod_spec| pod_spec.restart_policy.as_deref() == Some("Never"));
     match role {
-        // That they are restarted goes without saying.
+        // Sidecars always restart, so the message omits it.
         Some(Role::Sidecar) => format!("Init container {container} failed {probe} probe"),
-        _ if never => format!("Container {container} failed {probe} probe"),
+        _ if never_restarts => format!("Container {container} failed {probe} probe"),
         _ => format!("Container {container} failed {probe} probe, will be restarted"),
     }
 }
 
-/// A container waits before it is started again.
+/// Reports that a container is in restart backoff.
 pub fn back_off(context: &Context, pod: &Pod, container: &str) {
-    let message = format!("Back-off restarting failed container {container} in pod {}", spec::title(pod));
+    let message = format!("Back-off restarting failed container {container} in pod {}", spec::display_name(pod));
     warning(context, pod, Some(container), "BackOff", message);
 }
 
@@ -77,22 +78,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_container_is_ended() {
+    fn killing_message_names_the_reason() {
         let pod = |policy: &str| -> Pod {
             let init = json!([{"name": "side", "restartPolicy": "Always"}]);
             piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "initContainers": init, "containers": [{"name": "app"}]}}))
                 .unwrap()
         };
         let cases = [
-            ("Always", "app", Why::PodStops, "Stopping container app"),
-            ("Always", "app", Why::LivenessFailed, "Container app failed liveness probe, will be restarted"),
-            ("Never", "app", Why::StartupFailed, "Container app failed startup probe"),
-            ("Never", "side", Why::StartupFailed, "Init container side failed startup probe"),
-            ("Always", "side", Why::LivenessFailed, "Init container side failed liveness probe"),
-            ("Always", "app", Why::PostStartFailed, "FailedPostStartHook"),
+            ("Always", "app", TerminationReason::PodStopping, "Stopping container app"),
+            ("Always", "app", TerminationReason::LivenessFailed, "Container app failed liveness probe, will be restarted"),
+            ("Never", "app", TerminationReason::StartupFailed, "Container app failed startup probe"),
+            ("Never", "side", TerminationReason::StartupFailed, "Init container side failed startup probe"),
+            ("Always", "side", TerminationReason::LivenessFailed, "Init container side failed liveness probe"),
+            ("Always", "app", TerminationReason::PostStartFailed, "FailedPostStartHook"),
         ];
-        for (policy, container, why, wanted) in cases {
-            assert_eq!(killing_message(&pod(policy), container, why), wanted);
+        for (policy, container, reason, expected) in cases {
+            assert_eq!(killing_message(&pod(policy), container, reason), expected);
         }
     }
 }

@@ -1,6 +1,4 @@
-//! What all Pod workers share.
-//!
-//! In: made once by `run`. Out: handles, cheap to clone behind one `Arc`. Never: state of a Pod.
+//! State shared by all Pod workers. It is created once at startup and held in an `Arc`.
 
 pub mod events;
 pub mod permits;
@@ -19,22 +17,23 @@ use tokio::sync::watch;
 
 use super::images::Images;
 use crate::Options;
-use crate::host::info::Facts;
+use crate::host::info::HostInfo;
 use crate::host::paths::Paths;
 use crate::host_shutdown::HostShutdown;
 use crate::network::state::Network;
-use crate::pod::observed::Evicted;
+use crate::pod::observed::PodEviction;
 use crate::pressure::state::Pressures;
 use crate::registration::COMPONENT;
 use crate::resolve::downward::NodeFacts;
 use crate::volumes::host_paths::HostPaths;
-use crate::volumes::tmpfs::Memory;
-use crate::volumes::token_pool::SpareVolumes;
-use permits::Turns;
-use root_ca::Authority;
+use crate::volumes::tmpfs::Tmpfs;
+use crate::volumes::token_pool::TokenVolumePool;
+use permits::Permits;
+use root_ca::RootCaCache;
 use shared_reads::SharedReads;
 use status_delay::NewPods;
 
+/// Clients, caches and limits shared by all Pod workers.
 pub struct Context {
     pub client: kube::Client,
     pub runtime: Arc<dyn Runtime>,
@@ -42,23 +41,23 @@ pub struct Context {
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
     pub paths: Paths,
-    /// Where volumes are that the API's objects fill.
-    pub memory: Memory,
-    pub spare_volumes: Arc<SpareVolumes>,
-    /// The Pod's address is filled in per Pod.
+    /// Backing storage for volumes populated from API objects.
+    pub memory: Tmpfs,
+    pub volume_pool: Arc<TokenVolumePool>,
+    /// Node values for the downward API. `pod_ip` is filled in per Pod.
     pub facts: NodeFacts,
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
-    pub authority: Authority,
+    pub root_ca: RootCaCache,
     pub host_paths: HostPaths,
-    pub turns: Turns,
-    /// Pods that the node asks to leave, by uid: why. Their workers look.
-    pub evictions: watch::Sender<BTreeMap<String, Evicted>>,
-    /// New Pods of which nothing was told yet.
+    pub permits: Permits,
+    /// Pending evictions by Pod UID, watched by the workers.
+    pub evictions: watch::Sender<BTreeMap<String, PodEviction>>,
+    /// Number of new Pods with no status update yet.
     pub new_pods: NewPods,
-    /// What the node is short of.
+    /// Current node pressure conditions.
     pub pressures: watch::Sender<Pressures>,
-    /// Pods that the node takes.
+    /// Maximum number of Pods on the node.
     pub max_pods: u32,
     pub host_shutdown: HostShutdown,
 }
@@ -66,7 +65,7 @@ pub struct Context {
 impl Context {
     pub fn new(
         options: &Options,
-        machine: &Facts,
+        host_info: &HostInfo,
         client: kube::Client,
         runtime: Arc<dyn Runtime>,
         images: Images,
@@ -74,15 +73,15 @@ impl Context {
         network: Network,
     ) -> Self {
         let paths = Paths::new(options.data_dir.clone());
-        let memory = Memory::new(paths.memory(), options.housekeeping.as_ref().is_some_and(|keeping| keeping.files_in_memory));
-        let recorder = Recorder::on_host(client.clone(), COMPONENT, &options.node_name, Arc::clone(&clock));
+        let memory = Tmpfs::new(paths.memory(), options.housekeeping.as_ref().is_some_and(|housekeeping| housekeeping.files_in_memory));
+        let recorder = Recorder::with_host(client.clone(), COMPONENT, &options.node_name, Arc::clone(&clock));
         let facts = NodeFacts {
             node_name: options.node_name.clone(),
             pod_ip: None,
             host_ip: Some(options.registration.address),
-            cpu_millis: machine.cpus.saturating_mul(1000),
-            memory_bytes: machine.memory_bytes,
-            ephemeral_storage_bytes: machine.storage_bytes,
+            cpu_millis: host_info.cpus.saturating_mul(1000),
+            memory_bytes: host_info.memory_bytes,
+            ephemeral_storage_bytes: host_info.storage_bytes,
         };
         Context {
             client,
@@ -91,14 +90,14 @@ impl Context {
             clock,
             recorder,
             paths,
-            spare_volumes: Arc::new(SpareVolumes::new(memory.clone())),
+            volume_pool: Arc::new(TokenVolumePool::new(memory.clone())),
             memory,
             facts,
             network,
             config_maps: SharedReads::default(),
-            authority: Authority::default(),
+            root_ca: RootCaCache::default(),
             host_paths: HostPaths::default(),
-            turns: Turns::default(),
+            permits: Permits::default(),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),
             pressures: watch::Sender::default(),
@@ -107,19 +106,19 @@ impl Context {
         }
     }
 
-    /// The Pod has to leave this node.
-    pub fn evict(&self, uid: &str, evicted: Evicted) {
-        self.evictions.send_if_modified(|asked| match asked.contains_key(uid) {
+    /// Requests the eviction of a Pod, unless one is already pending.
+    pub fn evict(&self, uid: &str, eviction: PodEviction) {
+        self.evictions.send_if_modified(|evictions| match evictions.contains_key(uid) {
             true => false,
-            false => asked.insert(uid.to_owned(), evicted).is_none(),
+            false => evictions.insert(uid.to_owned(), eviction).is_none(),
         });
     }
 
-    /// The Pod is over or gone.
+    /// Clears the pending eviction of a finished or deleted Pod.
     pub fn forget_eviction(&self, uid: &str) {
-        // Nobody needs to look.
-        self.evictions.send_if_modified(|asked| {
-            asked.remove(uid);
+        // No need to wake the workers.
+        self.evictions.send_if_modified(|evictions| {
+            evictions.remove(uid);
             false
         });
     }

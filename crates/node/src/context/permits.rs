@@ -1,7 +1,7 @@
-//! What a node does only so many of at a time: starts and pulls.
+//! Concurrency limits for sandbox starts, container starts and image pulls.
 //!
-//! In: who wants to, and of which image. Out: its turn. Never: all turns with those who wait for one and the same thing, such as a
-//! filesystem or a registry that does not answer.
+//! The limits are arranged so that one unresponsive filesystem or registry cannot tie up all
+//! permits.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -9,76 +9,81 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_fairness::{Seats, name};
+use piecework_fairness::{Seats, flow_id};
 use piecework_images::reference::Reference;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits::{CONCURRENT_PULLS, CONCURRENT_PULLS_OF_IMAGE, CONCURRENT_PULLS_OF_REGISTRY, CONCURRENT_STARTS, START_TURN};
+use crate::limits::{CONCURRENT_PULLS, CONCURRENT_PULLS_PER_IMAGE, CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS, START_PERMIT_TIMEOUT};
 
-/// What is started.
+/// The kind of object being started.
 #[derive(Clone, Copy, Hash)]
-pub enum Making {
+pub enum StartKind {
     Sandbox,
     Container,
 }
 
-/// Whose pulls count together.
+/// The scope of a pull concurrency limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Pulls {
-    OfImage(String),
-    OfRegistry(String),
+enum PullScope {
+    Image(String),
+    Registry(String),
     All,
 }
 
-pub struct Turns {
+/// The node's start and pull permits.
+pub struct Permits {
     starts: Seats,
-    /// Each lives while somebody pulls or waits.
-    pulls: Mutex<BTreeMap<Pulls, Weak<Semaphore>>>,
+    /// Each semaphore lives only while a pull holds it or waits for it.
+    pulls: Mutex<BTreeMap<PullScope, Weak<Semaphore>>>,
 }
 
-impl Default for Turns {
+impl Default for Permits {
     fn default() -> Self {
-        Turns { starts: Seats::new(CONCURRENT_STARTS), pulls: Mutex::default() }
+        Permits { starts: Seats::new(CONCURRENT_STARTS), pulls: Mutex::default() }
     }
 }
 
-impl Turns {
-    /// A node may have a thousand Pods that wait: namespaces take turns, and within each the priority classes. So do sandboxes and
-    /// containers, or no container would start before the last of those Pods has its sandbox.
-    pub async fn make<T>(&self, pod: &Pod, what: Making, work: impl Future<Output = T>) -> T {
+impl Permits {
+    /// Runs `work` under a start permit, which is released early if `work` is slow.
+    ///
+    /// Thousands of Pods may be waiting, so permits are queued fairly by namespace, then priority
+    /// class, then `kind`. Without the last level, no container would start until every waiting Pod
+    /// had its sandbox.
+    pub async fn run_start<T>(&self, pod: &Pod, kind: StartKind, work: impl Future<Output = T>) -> T {
         let class = pod.spec.as_ref().and_then(|spec| spec.priority_class_name.as_deref());
-        let seat = self.starts.take(&[name(&pod.metadata.namespace), name(class), name(what)]).await;
+        let seat = self.starts.acquire(&[flow_id(&pod.metadata.namespace), flow_id(class), flow_id(kind)]).await;
         let mut work = pin!(work);
-        if let Ok(done) = tokio::time::timeout(START_TURN, work.as_mut()).await {
-            return done;
+        if let Ok(result) = tokio::time::timeout(START_PERMIT_TIMEOUT, work.as_mut()).await {
+            return result;
         }
         drop(seat);
         work.await
     }
 
-    /// To be held while the image is pulled.
-    pub async fn to_pull(&self, image: &str) -> Vec<OwnedSemaphorePermit> {
+    /// Acquires the permits to hold while pulling `image`.
+    pub async fn acquire_pull(&self, image: &str) -> Vec<OwnedSemaphorePermit> {
         let registry = Reference::parse(image).map(|reference| reference.registry).unwrap_or_default();
-        // The narrowest first: who waits for one holds none that others need.
+        // Acquire the narrowest scope first, so that a waiter holds no permit that unrelated pulls
+        // need.
         let limits = [
-            (Pulls::OfImage(image.to_owned()), CONCURRENT_PULLS_OF_IMAGE),
-            (Pulls::OfRegistry(registry), CONCURRENT_PULLS_OF_REGISTRY),
-            (Pulls::All, CONCURRENT_PULLS),
+            (PullScope::Image(image.to_owned()), CONCURRENT_PULLS_PER_IMAGE),
+            (PullScope::Registry(registry), CONCURRENT_PULLS_PER_REGISTRY),
+            (PullScope::All, CONCURRENT_PULLS),
         ];
         let mut permits = Vec::new();
-        for (pulls, most) in limits {
-            // None is ever closed.
-            permits.extend(self.semaphore(pulls, most).acquire_owned().await);
+        for (scope, limit) in limits {
+            // The semaphores are never closed.
+            permits.extend(self.semaphore(scope, limit).acquire_owned().await);
         }
         permits
     }
 
-    fn semaphore(&self, pulls: Pulls, permits: usize) -> Arc<Semaphore> {
-        let mut all = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&pulls).and_then(Weak::upgrade).unwrap_or_else(|| {
-            all.retain(|_, semaphore| semaphore.strong_count() > 0);
+    fn semaphore(&self, scope: PullScope, permits: usize) -> Arc<Semaphore> {
+        let mut semaphores = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        semaphores.get(&scope).and_then(Weak::upgrade).unwrap_or_else(|| {
+            semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
             let new = Arc::new(Semaphore::new(permits));
-            all.insert(pulls, Arc::downgrade(&new));
+            semaphores.insert(scope, Arc::downgrade(&new));
             new
         })
     }
@@ -91,38 +96,38 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn starts_that_hang_give_their_turns_away() {
-        let (turns, pod, begun) = (Turns::default(), Pod::default(), tokio::time::Instant::now());
-        let hang = (0..CONCURRENT_STARTS).map(|_| turns.make(&pod, Making::Container, future::pending::<()>()));
+    async fn hung_starts_release_their_permits() {
+        let (permits, pod, started) = (Permits::default(), Pod::default(), tokio::time::Instant::now());
+        let hung = (0..CONCURRENT_STARTS).map(|_| permits.run_start(&pod, StartKind::Container, future::pending::<()>()));
         tokio::select! {
             biased;
-            _ = future::join_all(hang) => unreachable!("they hang"),
-            waited = turns.make(&pod, Making::Container, async { begun.elapsed() }) => assert_eq!(waited, START_TURN),
+            _ = future::join_all(hung) => unreachable!("pending futures cannot complete"),
+            waited = permits.run_start(&pod, StartKind::Container, async { started.elapsed() }) => assert_eq!(waited, START_PERMIT_TIMEOUT),
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_start_that_is_withdrawn_while_it_waits_is_not_begun() {
-        let (turns, pod, withdrawal) = (Turns::default(), Pod::default(), crate::worker::cancellation::Withdrawal::default());
-        let slow = (0..CONCURRENT_STARTS).map(|_| turns.make(&pod, Making::Container, tokio::time::sleep(START_TURN / 2)));
-        let waits = turns.make(&pod, Making::Container, withdrawal.unless(async { "begun" }));
-        let (_, done, ()) = future::join3(future::join_all(slow), waits, async { withdrawal.set(true) }).await;
-        assert_eq!(done, None);
+    async fn start_cancelled_while_queued_does_not_run() {
+        let (permits, pod, cancellation) = (Permits::default(), Pod::default(), crate::worker::cancellation::Cancellation::default());
+        let slow = (0..CONCURRENT_STARTS).map(|_| permits.run_start(&pod, StartKind::Container, tokio::time::sleep(START_PERMIT_TIMEOUT / 2)));
+        let queued = permits.run_start(&pod, StartKind::Container, cancellation.run_unless_cancelled(async { "begun" }));
+        let (_, result, ()) = future::join3(future::join_all(slow), queued, async { cancellation.set(true) }).await;
+        assert_eq!(result, None);
     }
 
     #[test]
-    fn no_image_and_no_registry_has_all_pulls() {
-        let (turns, mut held) = (Turns::default(), Vec::new());
-        // (image, how many of a hundred Pods begin to pull it while those before go on)
+    fn limits_pulls_per_image_and_registry() {
+        let (permits, mut held) = (Permits::default(), Vec::new());
+        // (image, how many of 100 pulls start while all earlier pulls are still running)
         let rows =
             [("dead.example/a", 4), ("dead.example/b", 4), ("dead.example/c", 0), ("busybox", 4), ("x.example/a", 4), ("y.example/a", 0)];
         for (image, expected) in rows {
-            let begun: Vec<_> = (0..100).filter_map(|_| turns.to_pull(image).now_or_never()).collect();
-            assert_eq!(begun.len(), expected, "{image}");
-            held.push(begun);
+            let started: Vec<_> = (0..100).filter_map(|_| permits.acquire_pull(image).now_or_never()).collect();
+            assert_eq!(started.len(), expected, "{image}");
+            held.push(started);
         }
         drop(held);
-        let _last = turns.to_pull("other").now_or_never();
-        assert_eq!(turns.pulls.lock().unwrap().len(), 3);
+        let _last = permits.acquire_pull("other").now_or_never();
+        assert_eq!(permits.pulls.lock().unwrap().len(), 3);
     }
 }

@@ -1,40 +1,44 @@
-//! The certificate of the cluster's authority, which every Pod has in a volume: Pods that start one after the other share one read.
+//! A short-lived cache of the root CA ConfigMap, which every Pod mounts, so that consecutive Pod
+//! starts share one read.
 //!
-//! In: the ConfigMap as it was read. Out: the same, for `AUTHORITY_AGE`. Never: one that was missing; more than that of one namespace; any
-//! other ConfigMap: a Pod sees what was written before it.
+//! It holds one namespace's ConfigMap and does not cache misses. Other ConfigMaps are not cached,
+//! because a Pod must see writes made before its creation.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::Instant;
 
-use crate::limits::AUTHORITY_AGE;
+use crate::limits::ROOT_CA_TTL;
 
-/// The name of its ConfigMap in every namespace. Nobody changes it: the cluster would put it right again.
+/// Name of the root CA ConfigMap in every namespace. It is safe to cache because the control plane
+/// reverts any change.
 pub const NAME: &str = "kube-root-ca.crt";
 
+/// Caches the most recently read root CA ConfigMap.
 #[derive(Debug, Default)]
-pub struct Authority(Mutex<Option<Known>>);
+pub struct RootCaCache(Mutex<Option<Entry>>);
 
 #[derive(Debug)]
-struct Known {
+struct Entry {
     namespace: String,
-    found: Arc<ConfigMap>,
-    at: Instant,
+    config_map: Arc<ConfigMap>,
+    fetched_at: Instant,
 }
 
-impl Authority {
-    pub fn known(&self, namespace: &str) -> Option<Arc<ConfigMap>> {
-        let known = self.lock();
-        let known = known.as_ref().filter(|known| known.namespace == namespace && known.at.elapsed() < AUTHORITY_AGE)?;
-        Some(Arc::clone(&known.found))
+impl RootCaCache {
+    /// Returns the cached ConfigMap if it belongs to `namespace` and has not expired.
+    pub fn get(&self, namespace: &str) -> Option<Arc<ConfigMap>> {
+        let entry = self.lock();
+        let entry = entry.as_ref().filter(|entry| entry.namespace == namespace && entry.fetched_at.elapsed() < ROOT_CA_TTL)?;
+        Some(Arc::clone(&entry.config_map))
     }
 
-    pub fn remember(&self, namespace: &str, found: &Arc<ConfigMap>) {
-        *self.lock() = Some(Known { namespace: namespace.to_owned(), found: Arc::clone(found), at: Instant::now() });
+    pub fn insert(&self, namespace: &str, config_map: &Arc<ConfigMap>) {
+        *self.lock() = Some(Entry { namespace: namespace.to_owned(), config_map: Arc::clone(config_map), fetched_at: Instant::now() });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Known>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -44,12 +48,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn of_one_namespace_and_for_a_moment() {
-        let authority = Authority::default();
-        assert!(authority.known("a").is_none());
-        authority.remember("a", &Arc::default());
-        assert!(authority.known("a").is_some() && authority.known("b").is_none());
-        tokio::time::advance(AUTHORITY_AGE).await;
-        assert!(authority.known("a").is_none());
+    async fn caches_one_namespace_until_expiry() {
+        let cache = RootCaCache::default();
+        assert!(cache.get("a").is_none());
+        cache.insert("a", &Arc::default());
+        assert!(cache.get("a").is_some() && cache.get("b").is_none());
+        tokio::time::advance(ROOT_CA_TTL).await;
+        assert!(cache.get("a").is_none());
     }
 }

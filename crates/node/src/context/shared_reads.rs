@@ -1,24 +1,26 @@
-//! One read for many: Pods that start at the same time mostly want the same ConfigMaps (each has that of the cluster's authority).
+//! Coalesces concurrent reads of the same object. Pods that start together mostly need the same
+//! ConfigMaps.
 //!
-//! In: keys, and how to read one. Out: what a read said that began after the question. Never: a cache: an answer is as new as one's own
-//! read would have been.
+//! A caller only shares a read that started after its own request, so the result is as fresh as a
+//! direct read.
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{Mutex as Turn, OnceCell};
+use tokio::sync::{Mutex as AsyncMutex, OnceCell};
 
-/// Reads of one kind of object, by "namespace/name".
+/// Coalesced reads of one object kind, keyed by `namespace/name`.
 pub struct SharedReads<T>(Mutex<BTreeMap<String, Reads<T>>>);
 
 struct Reads<T> {
-    /// Held by the one who reads.
-    turn: Arc<Turn<()>>,
-    /// What the next read will say: of everybody who asked since the last one began. None: it failed.
+    /// Held by the caller that performs the read.
+    read_lock: Arc<AsyncMutex<()>>,
+    /// Result of the next read, shared by all callers that arrived since the last read started.
+    /// `None` means that it failed.
     next: Arc<OnceCell<Option<T>>>,
-    /// Who has asked and has no answer yet.
-    asking: usize,
+    /// Number of callers waiting for a result.
+    waiters: usize,
 }
 
 impl<T> Default for SharedReads<T> {
@@ -28,33 +30,38 @@ impl<T> Default for SharedReads<T> {
 }
 
 impl<T: Clone> SharedReads<T> {
-    /// `read` is called by the first of those who wait together; when it fails, the others read for themselves, side by side.
+    /// Reads `key`. Only the first caller in a group runs its `read`; if that fails, the others run
+    /// their own concurrently.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from this caller's `read`.
     pub async fn get<E>(&self, key: &str, read: impl Future<Output = Result<T, E>>) -> Result<T, E> {
-        let (turn, answer) = {
-            let mut all = self.lock();
-            let reads = all.entry(key.to_owned()).or_insert_with(|| Reads { turn: Arc::default(), next: Arc::default(), asking: 0 });
-            reads.asking += 1;
-            (Arc::clone(&reads.turn), Arc::clone(&reads.next))
+        let (read_lock, shared_result) = {
+            let mut entries = self.lock();
+            let reads = entries.entry(key.to_owned()).or_insert_with(|| Reads { read_lock: Arc::default(), next: Arc::default(), waiters: 0 });
+            reads.waiters += 1;
+            (Arc::clone(&reads.read_lock), Arc::clone(&reads.next))
         };
-        let _asked = Asked { reads: self, key };
-        let turn = turn.lock().await;
-        match answer.get() {
-            Some(Some(known)) => return Ok(known.clone()),
+        let _waiter = WaiterGuard { reads: self, key };
+        let read_lock = read_lock.lock().await;
+        match shared_result.get() {
+            Some(Some(value)) => return Ok(value.clone()),
             Some(None) => {
-                drop(turn);
+                drop(read_lock);
                 return read.await;
             }
             None => {}
         }
         if let Some(reads) = self.lock().get_mut(key)
-            && Arc::ptr_eq(&reads.next, &answer)
+            && Arc::ptr_eq(&reads.next, &shared_result)
         {
             reads.next = Arc::default();
         }
-        let found = read.await;
-        // Only whoever has the turn sets it.
-        let _ = answer.set(found.as_ref().ok().cloned());
-        found
+        let result = read.await;
+        // Cannot fail: only the lock holder sets the cell.
+        let _ = shared_result.set(result.as_ref().ok().cloned());
+        result
     }
 }
 
@@ -64,19 +71,19 @@ impl<T> SharedReads<T> {
     }
 }
 
-/// Counts one question, also one that is given up.
-struct Asked<'a, T> {
+/// Decrements the waiter count on drop, including on cancellation.
+struct WaiterGuard<'a, T> {
     reads: &'a SharedReads<T>,
     key: &'a str,
 }
 
-impl<T> Drop for Asked<'_, T> {
+impl<T> Drop for WaiterGuard<'_, T> {
     fn drop(&mut self) {
-        let mut all = self.reads.lock();
-        let Some(reads) = all.get_mut(self.key) else { return };
-        reads.asking -= 1;
-        if reads.asking == 0 {
-            all.remove(self.key);
+        let mut entries = self.reads.lock();
+        let Some(reads) = entries.get_mut(self.key) else { return };
+        reads.waiters -= 1;
+        if reads.waiters == 0 {
+            entries.remove(self.key);
         }
     }
 }
@@ -91,24 +98,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_during_a_read_shares_the_next_one() {
-        let (reads, version, begun, may_end) = (SharedReads::default(), Cell::new(0), Cell::new(0), Semaphore::new(0));
-        let ask = || {
+    async fn requests_during_a_read_share_the_next_read() {
+        let (reads, version, started, gate) = (SharedReads::default(), Cell::new(0), Cell::new(0), Semaphore::new(0));
+        let request = || {
             reads.get("n/a", async {
-                begun.set(begun.get() + 1);
+                started.set(started.get() + 1);
                 let seen = version.get();
-                may_end.acquire().await.unwrap().forget();
+                gate.acquire().await.unwrap().forget();
                 Ok::<i32, ()>(seen)
             })
         };
-        let mut first = std::pin::pin!(ask());
+        let mut first = std::pin::pin!(request());
         assert!(futures::poll!(&mut first).is_pending());
         version.set(1);
-        let mut later = std::pin::pin!(futures::future::join(ask(), ask()));
+        let mut later = std::pin::pin!(futures::future::join(request(), request()));
         assert!(futures::poll!(&mut later).is_pending());
-        may_end.add_permits(2);
+        gate.add_permits(2);
         assert_eq!(first.await, Ok(0));
-        assert_eq!((later.await, begun.get()), ((Ok(1), Ok(1)), 2), "newer than the question, and read once for both");
+        assert_eq!((later.await, started.get()), ((Ok(1), Ok(1)), 2), "both requests should share one fresh read");
         assert!(reads.lock().is_empty());
     }
 

@@ -1,7 +1,8 @@
-//! How long nothing is told of a new Pod, unless it ends: what is over by then is one write instead of three.
+//! Delays the first status update of a new Pod, so that a short-lived Pod needs one write instead
+//! of three.
 //!
-//! In: how many Pods of this node are as new. Out: the moment from which on a status that is no end is written. Never: silence for longer
-//! than the named limits.
+//! The delay grows with the number of new Pods on the node, up to a fixed limit. A terminal status
+//! is written immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,30 +10,32 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::limits::{CONCURRENT_STARTS, CROWDED_STATUS_DELAY, FIRST_STATUS_DELAY, SHARED_STATUS_DELAY};
+use crate::limits::{CONCURRENT_STARTS, BURST_STATUS_DELAY, FIRST_STATUS_DELAY, STATUS_DELAY_PER_POD};
 
-/// Pods of one node of which nothing was told yet.
+/// Number of Pods on the node with no status update yet.
 pub type NewPods = Arc<AtomicUsize>;
 
-/// The silence about one Pod.
+/// The delay before one Pod's first status update.
 pub struct StatusDelay {
     since: Instant,
-    /// None once something was told.
+    /// `None` once a status has been written.
     new_pods: Option<NewPods>,
 }
 
 impl StatusDelay {
+    /// Starts the delay and counts the Pod as new.
     pub fn begin(new_pods: &NewPods) -> Self {
         new_pods.fetch_add(1, Ordering::Relaxed);
         StatusDelay { since: Instant::now(), new_pods: Some(Arc::clone(new_pods)) }
     }
 
-    /// None: the silence is over.
+    /// Returns when the delay expires, or `None` if it was ended.
     pub fn until(&self) -> Option<Instant> {
         let waiting = self.new_pods.as_ref()?.load(Ordering::Relaxed);
         Some(self.since + delay(waiting))
     }
 
+    /// Ends the delay. Idempotent.
     pub fn end(&mut self) {
         if let Some(new_pods) = self.new_pods.take() {
             new_pods.fetch_sub(1, Ordering::Relaxed);
@@ -40,12 +43,13 @@ impl StatusDelay {
     }
 }
 
-/// Not by the number of processors: a simulation has to be the same on every machine.
+/// Independent of the CPU count, so that simulations are deterministic across hosts.
 fn delay(new_pods: usize) -> Duration {
     match u32::try_from(new_pods) {
-        Ok(number) if new_pods <= CONCURRENT_STARTS => (SHARED_STATUS_DELAY * number).max(FIRST_STATUS_DELAY),
-        // More than can start at once: each of them would be told to wait, then to run, then to be over, and all of them would take longer.
-        _ => CROWDED_STATUS_DELAY,
+        Ok(number) if new_pods <= CONCURRENT_STARTS => (STATUS_DELAY_PER_POD * number).max(FIRST_STATUS_DELAY),
+        // More Pods than can start at once. Reporting each as waiting, running and finished would
+        // slow all of them down.
+        _ => BURST_STATUS_DELAY,
     }
 }
 
@@ -60,19 +64,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_long_as_so_many_pods_take_to_start() {
+    fn delay_scales_with_new_pods() {
         for (new_pods, milliseconds) in [(1, 50), (2, 50), (8, 200), (16, 400), (17, 1000), (usize::MAX, 1000)] {
             assert_eq!(delay(new_pods), Duration::from_millis(milliseconds), "{new_pods}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn longer_in_a_crowd() {
+    async fn delay_is_longer_during_a_burst() {
         let new_pods = NewPods::default();
         let mut first = StatusDelay::begin(&new_pods);
         assert_eq!(first.until(), Some(Instant::now() + FIRST_STATUS_DELAY));
         let others: Vec<StatusDelay> = (0..CONCURRENT_STARTS).map(|_| StatusDelay::begin(&new_pods)).collect();
-        assert_eq!(first.until(), Some(Instant::now() + CROWDED_STATUS_DELAY));
+        assert_eq!(first.until(), Some(Instant::now() + BURST_STATUS_DELAY));
         first.end();
         first.end();
         assert_eq!((first.until(), new_pods.load(Ordering::Relaxed)), (None, CONCURRENT_STARTS));

@@ -1,11 +1,11 @@
-//! Keeps the node from running out of memory, disk and process numbers: looks, tells the Node's conditions, wins back images and old logs,
-//! then evicts Pods, one at a time (upstream's eviction of nodes under pressure, hard thresholds).
+//! Node-pressure eviction with hard thresholds for memory, disk and PIDs.
 //!
-//! In: the machine, the Pods of this node. Out: `Context::pressures`, evictions, Events about the Node. Never: a second eviction before
-//! what the first one frees is free, or had its time; a decision (`crate::pressure` decides).
+//! The monitor updates the Node's conditions, reclaims images and old logs, and then evicts Pods
+//! one at a time. The next eviction waits until the previous Pod's resources are freed or a timeout
+//! expires. The policy is in `crate::pressure`.
 //!
-//! The kernel wakes it when processes wait for memory. Disks and process numbers give no such sign: for them it looks every
-//! `PRESSURE_PERIOD`, as the kubelet does.
+//! Memory stall notifications from the kernel trigger a check immediately. Disk and PIDs are polled
+//! every `PRESSURE_PERIOD`, as in the kubelet.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -17,8 +17,8 @@ use piecework_client::informer::Cache;
 use piecework_client::recorder::{EventNote, EventType};
 use piecework_runtime::SandboxUsage;
 
-use super::image_gc::Collector;
-use super::usage::{self, OnDisk};
+use super::image_gc::ImageGc;
+use super::usage::{self, PodDiskUsage};
 use crate::Eviction;
 use crate::context::Context;
 use crate::context::events;
@@ -27,54 +27,56 @@ use crate::host::disk_usage::{self, Size};
 use crate::host::psi::MemoryStalls;
 use crate::host::stats;
 use crate::limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD};
-use crate::pod::observed::Evicted;
+use crate::pod::observed::PodEviction;
 use crate::pod::spec;
 use crate::pressure::old_logs;
-use crate::pressure::ranking::{self, Candidate, Share};
+use crate::pressure::ranking::{self, Candidate, ContainerUsage};
 use crate::pressure::signal::{Observations, Pressure, Signal};
-use crate::pressure::state::{Judgement, Pressures, Scarce, State};
+use crate::pressure::state::{Evaluation, Pressures, Shortage, State};
 
-/// What one Pod uses of what is scarce; of the rest nothing is known.
-struct Used {
+/// A Pod's resource usage. Only the resource under pressure is measured.
+struct PodUsage {
     pod: Arc<Pod>,
     processes: Option<SandboxUsage>,
-    disk: OnDisk,
+    disk: PodDiskUsage,
 }
 
-/// Looks after one node.
-pub struct Keeper<'a> {
+/// Monitors node pressure and reclaims resources.
+pub struct EvictionMonitor<'a> {
     context: Arc<Context>,
     pods: Cache<Pod>,
     eviction: Eviction,
-    images: &'a Collector,
+    images: &'a ImageGc,
     state: State,
-    /// The last Pod that was asked to leave, and when.
-    leaving: Option<(String, Timestamp)>,
-    /// For one that leaves anyway, since the last eviction. On a busy node there is always another.
+    /// UID of the Pod whose cleanup is awaited, and when the wait began.
+    terminating: Option<(String, Timestamp)>,
+    /// Set after waiting for an already terminating Pod. This happens once per eviction, because a
+    /// busy node always has another.
     has_waited: bool,
 }
 
-impl<'a> Keeper<'a> {
-    pub fn new(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &'a Collector) -> Self {
-        Keeper { context, pods, eviction, images, state: State::default(), leaving: None, has_waited: false }
+impl<'a> EvictionMonitor<'a> {
+    pub fn new(context: Arc<Context>, pods: Cache<Pod>, eviction: Eviction, images: &'a ImageGc) -> Self {
+        EvictionMonitor { context, pods, eviction, images, state: State::default(), terminating: None, has_waited: false }
     }
 
-    /// Before the Node is announced: one that said that all is well would get Pods, and fail them.
-    pub async fn begin(&mut self) {
+    /// Runs the first check. Call it before registering the Node, which would otherwise appear
+    /// healthy, receive Pods and fail them.
+    pub async fn initialize(&mut self) {
         if !self.eviction.thresholds.is_empty() {
-            self.judge().await;
+            self.update_conditions().await;
         }
     }
 
-    /// Looks for ever.
-    pub async fn watch(mut self) -> Infallible {
+    /// Checks for pressure periodically and on memory stalls.
+    pub async fn run(mut self) -> Infallible {
         if self.eviction.thresholds.is_empty() {
             return std::future::pending().await;
         }
         self.pods.synced().await;
         let mut stalls = MemoryStalls::watch();
         loop {
-            self.look().await;
+            self.check().await;
             tokio::select! {
                 biased;
                 () = stalls.next() => {}
@@ -83,191 +85,194 @@ impl<'a> Keeper<'a> {
         }
     }
 
-    async fn look(&mut self) {
-        let Some(scarce) = self.judge().await.scarce else { return self.has_waited = false };
+    async fn check(&mut self) {
+        let Some(shortage) = self.update_conditions().await.shortage else { return self.has_waited = false };
         tracing::warn!(
-            signal = scarce.signal.name(),
-            available = scarce.observed.available,
-            threshold = scarce.threshold,
+            signal = shortage.signal.name(),
+            available = shortage.observed.available,
+            threshold = shortage.threshold,
             "the node is low on resources"
         );
-        self.tell_node(EventType::Warning, "EvictionThresholdMet", format!("Attempting to reclaim {}", scarce.signal.resource()));
-        if self.leaving.is_none() && scarce.signal.is_disk() && !std::mem::replace(&mut self.has_waited, true) {
-            self.leaving = self.leaves_anyway().await.map(|uid| (uid, self.context.clock.now()));
+        self.publish_node_event(EventType::Warning, "EvictionThresholdMet", format!("Attempting to reclaim {}", shortage.signal.resource()));
+        if self.terminating.is_none() && shortage.signal.is_disk() && !std::mem::replace(&mut self.has_waited, true) {
+            self.terminating = self.find_terminating_pod().await.map(|uid| (uid, self.context.clock.now()));
         }
-        if self.is_leaving().await {
+        if self.is_awaiting_cleanup().await {
             return;
         }
-        let Some(scarce) = self.win_back_images(scarce).await else { return };
-        self.evict(&scarce).await;
+        let Some(shortage) = self.reclaim_images(shortage).await else { return };
+        self.evict(&shortage).await;
     }
 
-    /// Looks at the machine and says what follows for the Node.
-    async fn judge(&mut self) -> Judgement {
+    /// Evaluates the thresholds against the host and publishes the resulting Node conditions.
+    async fn update_conditions(&mut self) -> Evaluation {
         let observations = self.observe().await;
         let transition = SignedDuration::try_from(self.eviction.transition).unwrap_or(SignedDuration::MAX);
-        let judgement = self.state.judge(&self.eviction.thresholds, &observations, transition, self.context.clock.now());
-        let before = self.context.pressures.send_replace(judgement.pressures.clone());
-        for reason in changes(&before, &judgement.pressures) {
+        let evaluation = self.state.evaluate(&self.eviction.thresholds, &observations, transition, self.context.clock.now());
+        let before = self.context.pressures.send_replace(evaluation.pressures.clone());
+        for reason in transition_reasons(&before, &evaluation.pressures) {
             let message = format!("Node {} status is now: {reason}", self.context.facts.node_name);
-            self.tell_node(EventType::Normal, reason, message);
+            self.publish_node_event(EventType::Normal, reason, message);
         }
-        judgement
+        evaluation
     }
 
-    /// A container runtime's own store is taken to lie where everything else does.
+    /// An external runtime's image store is assumed to share the data directory's filesystem.
     fn image_directory(&self) -> &std::path::Path {
         self.context.images.root().unwrap_or(self.context.paths.data())
     }
 
     async fn observe(&self) -> Observations {
         let (node, images) = (self.context.paths.data().to_owned(), self.image_directory().to_owned());
-        disk::work(move || stats::observe(&node, &images)).await.unwrap_or_default()
+        disk::run_blocking(move || stats::observe(&node, &images)).await.unwrap_or_default()
     }
 
-    /// A Pod whose volumes are about to go: it has just ended, or is over a limit of its own.
-    async fn leaves_anyway(&self) -> Option<String> {
-        let with_volumes = disk::names(self.context.paths.all_volumes()).await;
-        let is_asked = |uid: &String| self.context.evictions.borrow().contains_key(uid);
-        let leaving = |pod: Arc<Pod>| pod.metadata.uid.clone().filter(|uid| spec::has_ended(&pod) || is_asked(uid));
-        self.pods.list().into_iter().filter_map(leaving).find(|uid| with_volumes.contains(uid))
+    /// Finds a Pod whose volumes are about to be removed because it just finished or exceeded its
+    /// own limit.
+    async fn find_terminating_pod(&self) -> Option<String> {
+        let with_volumes = disk::list_names(self.context.paths.all_volumes()).await;
+        let is_evicting = |uid: &String| self.context.evictions.borrow().contains_key(uid);
+        let terminating = |pod: Arc<Pod>| pod.metadata.uid.clone().filter(|uid| spec::has_terminated(&pod) || is_evicting(uid));
+        self.pods.list().into_iter().filter_map(terminating).find(|uid| with_volumes.contains(uid))
     }
 
-    /// Room of the last one may not be free yet: its containers are being ended, its volumes removed.
-    async fn is_leaving(&mut self) -> bool {
-        let Some((uid, since)) = &self.leaving else { return false };
-        let there = self.pods.list().iter().any(|pod| pod.metadata.uid.as_ref() == Some(uid) && !spec::has_ended(pod));
+    /// Returns `true` while the last Pod's containers are still stopping or its volumes are being
+    /// removed, up to a timeout.
+    async fn is_awaiting_cleanup(&mut self) -> bool {
+        let Some((uid, since)) = &self.terminating else { return false };
+        let present = self.pods.list().iter().any(|pod| pod.metadata.uid.as_ref() == Some(uid) && !spec::has_terminated(pod));
         let volumes = self.context.paths.volumes(uid);
-        let there = there || disk::work(move || volumes.exists()).await.unwrap_or(true);
+        let present = present || disk::run_blocking(move || volumes.exists()).await.unwrap_or(true);
         let waited = self.context.clock.now().duration_since(*since);
-        // Either way: the clock may have been set back.
-        if there && waited.abs() < SignedDuration::from_secs(EVICTION_WAIT_SECONDS) {
+        // Use the absolute value in case the clock moved backwards.
+        if present && waited.abs() < SignedDuration::from_secs(EVICTION_WAIT_SECONDS) {
             return true;
         }
-        self.leaving = None;
+        self.terminating = None;
         false
     }
 
-    /// Images that nobody uses go first. None: that was enough.
-    async fn win_back_images(&mut self, scarce: Scarce) -> Option<Scarce> {
+    /// Removes unused images if that can help. Returns the remaining shortage, if any.
+    async fn reclaim_images(&mut self, shortage: Shortage) -> Option<Shortage> {
         let (node, images) = (self.context.paths.data(), self.image_directory());
-        let helps = match scarce.signal {
+        let helps = match shortage.signal {
             Signal::ImageDiskAvailable | Signal::ImageInodesFree => true,
             signal => signal.is_disk() && stats::share_filesystem(node, images),
         };
         if !helps {
-            return Some(scarce);
+            return Some(shortage);
         }
         if let Err(error) = self.images.remove_unused(&self.context, &self.pods).await {
-            tracing::warn!(error, "images could not be removed");
+            tracing::warn!(error, "failed to remove unused images");
         }
-        self.judge().await.scarce
+        self.update_conditions().await.shortage
     }
 
-    /// Asks the first in the order to leave, unless the logs of Pods that have ended take more.
-    async fn evict(&mut self, scarce: &Scarce) {
-        let active = self.pods.list().into_iter().filter(|pod| !spec::has_ended(pod) && spec::has_begun(pod) && !ranking::is_critical(pod));
-        let mut all = Vec::new();
+    /// Evicts the highest-ranked Pod, unless removing the logs of finished Pods frees more.
+    async fn evict(&mut self, shortage: &Shortage) {
+        let active = self.pods.list().into_iter().filter(|pod| !spec::has_terminated(pod) && spec::has_started(pod) && !ranking::is_critical(pod));
+        let mut usages = Vec::new();
         for pod in active {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
-            let asked = self.context.evictions.borrow().contains_key(&uid);
-            if !asked {
-                all.push(self.measure(pod, scarce.signal).await);
+            let is_evicting = self.context.evictions.borrow().contains_key(&uid);
+            if !is_evicting {
+                usages.push(self.measure(pod, shortage.signal).await);
             }
         }
-        if self.remove_old_logs(scarce, all.iter().filter_map(|used| used.of(scarce.signal)).max().unwrap_or(0)).await {
+        if self.remove_old_logs(shortage, usages.iter().filter_map(|pod_usage| pod_usage.amount(shortage.signal)).max().unwrap_or(0)).await {
             return;
         }
         // Measuring may have taken minutes.
-        if self.judge().await.scarce.is_none_or(|now| now.signal != scarce.signal) {
+        if self.update_conditions().await.shortage.is_none_or(|now| now.signal != shortage.signal) {
             return;
         }
-        let mut order: Vec<Candidate> = all.iter().map(|used| Candidate::new(&used.pod, scarce.signal, used.of(scarce.signal))).collect();
-        ranking::order(&mut order);
-        let first = order.first().and_then(|first| all.iter().find(|used| used.pod.metadata.uid.as_deref() == Some(first.uid.as_str())));
-        let Some(used) = first else {
-            tracing::warn!(signal = scarce.signal.name(), "the node is low on resources, and there is no Pod to evict");
+        let mut order: Vec<Candidate> = usages.iter().map(|pod_usage| Candidate::new(&pod_usage.pod, shortage.signal, pod_usage.amount(shortage.signal))).collect();
+        ranking::sort(&mut order);
+        let first = order.first().and_then(|first| usages.iter().find(|pod_usage| pod_usage.pod.metadata.uid.as_deref() == Some(first.uid.as_str())));
+        let Some(pod_usage) = first else {
+            tracing::warn!(signal = shortage.signal.name(), "the node is low on resources, and there is no Pod to evict");
             return;
         };
-        let uid = used.pod.metadata.uid.clone().unwrap_or_default();
-        let message = ranking::message(&used.pod, scarce, &used.shares(scarce.signal));
-        self.context.evict(&uid, Evicted { message, by_pressure: true });
-        (self.leaving, self.has_waited) = (Some((uid, self.context.clock.now())), false);
+        let uid = pod_usage.pod.metadata.uid.clone().unwrap_or_default();
+        let message = ranking::eviction_message(&pod_usage.pod, shortage, &pod_usage.shares(shortage.signal));
+        self.context.evict(&uid, PodEviction { message, by_pressure: true });
+        (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
 
-    /// `largest`: the most that a Pod takes which runs. Out: whether any have gone.
-    async fn remove_old_logs(&self, scarce: &Scarce, largest: i64) -> bool {
-        let taken = match scarce.signal {
+    /// Removes logs of finished Pods and returns `true` if any were removed. `largest` is the
+    /// highest usage of a running Pod.
+    async fn remove_old_logs(&self, shortage: &Shortage, largest: i64) -> bool {
+        let amount = match shortage.signal {
             Signal::NodeDiskAvailable => |size: Size| size.bytes,
             Signal::NodeInodesFree => |size: Size| size.inodes,
             _ => return false,
         };
-        let ended: Vec<Arc<Pod>> = self.pods.list().into_iter().filter(|pod| spec::has_ended(pod)).collect();
-        let places: Vec<PathBuf> = ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
-        let measure = move |place: &PathBuf| i64::try_from(disk_usage::of(place).map_or(0, taken)).unwrap_or(i64::MAX);
-        let logs: Vec<i64> = disk::work(move || places.iter().map(measure).collect()).await.unwrap_or_default();
-        let mut any = false;
-        for pod in old_logs::to_remove(&logs, largest, scarce).into_iter().map(|place| &ended[place]) {
+        let ended: Vec<Arc<Pod>> = self.pods.list().into_iter().filter(|pod| spec::has_terminated(pod)).collect();
+        let log_dirs: Vec<PathBuf> = ended.iter().map(|pod| self.context.paths.pod_logs(pod)).collect();
+        let measure = move |path: &PathBuf| i64::try_from(disk_usage::measure(path).map_or(0, amount)).unwrap_or(i64::MAX);
+        let logs: Vec<i64> = disk::run_blocking(move || log_dirs.iter().map(measure).collect()).await.unwrap_or_default();
+        let mut removed_any = false;
+        for pod in old_logs::select_for_removal(&logs, largest, shortage).into_iter().map(|index| &ended[index]) {
             match disk::remove_directory(&self.context.paths.pod_logs(pod)).await {
                 Ok(()) => {
-                    let message = format!("The node was low on resource: {}. The Pod's logs were removed.", scarce.signal.resource());
+                    let message = format!("The node was low on resource: {}. The Pod's logs were removed.", shortage.signal.resource());
                     events::warning(&self.context, pod, None, "LogsRemoved", message);
-                    any = true;
+                    removed_any = true;
                 }
-                Err(error) => tracing::warn!(%error, "logs could not be removed"),
+                Err(error) => tracing::warn!(%error, "failed to remove Pod logs"),
             }
         }
-        any
+        removed_any
     }
 
-    async fn measure(&self, pod: Arc<Pod>, signal: Signal) -> Used {
+    async fn measure(&self, pod: Arc<Pod>, signal: Signal) -> PodUsage {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if signal.is_disk() {
             let disk = usage::measure(&self.context, &pod).await;
-            return Used { pod, processes: None, disk };
+            return PodUsage { pod, processes: None, disk };
         }
         let processes = self.context.runtime.usage(uid).await.ok().flatten();
-        Used { pod, processes, disk: OnDisk::default() }
+        PodUsage { pod, processes, disk: PodDiskUsage::default() }
     }
 
-    fn tell_node(&self, event_type: EventType, reason: &str, message: String) {
+    fn publish_node_event(&self, event_type: EventType, reason: &str, message: String) {
         let name = self.context.facts.node_name.clone();
-        // As upstream: the name stands for the uid, which the agent need not know.
+        // Like upstream, use the node name as the UID, which the agent may not know.
         let object = ObjectReference { kind: Some("Node".into()), name: Some(name.clone()), uid: Some(name), ..ObjectReference::default() };
         self.context.recorder.publish(EventNote { object, event_type, reason: reason.into(), message });
     }
 }
 
-impl Used {
-    /// How much of what is scarce; None: not known.
-    fn of(&self, signal: Signal) -> Option<i64> {
-        let whole = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
+impl PodUsage {
+    /// Returns the usage of the resource behind `signal`, if known.
+    fn amount(&self, signal: Signal) -> Option<i64> {
+        let to_i64 = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         match signal {
             Signal::MemoryAvailable => self.processes.as_ref().map(|usage| usage.memory_bytes),
             Signal::PidsAvailable => self.processes.as_ref().map(|usage| usage.processes),
-            Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => Some(whole(self.disk.bytes())),
-            Signal::NodeInodesFree | Signal::ImageInodesFree => Some(whole(self.disk.inodes)),
+            Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => Some(to_i64(self.disk.bytes())),
+            Signal::NodeInodesFree | Signal::ImageInodesFree => Some(to_i64(self.disk.inodes)),
         }
     }
 
-    fn shares(&self, signal: Signal) -> Vec<Share<'_>> {
+    fn shares(&self, signal: Signal) -> Vec<ContainerUsage<'_>> {
         match signal {
             Signal::MemoryAvailable => {
-                let each = self.processes.iter().flat_map(|usage| &usage.containers);
-                each.map(|(container, bytes)| Share { container, bytes: *bytes }).collect()
+                let containers = self.processes.iter().flat_map(|usage| &usage.containers);
+                containers.map(|(container, bytes)| ContainerUsage { container, bytes: *bytes }).collect()
             }
             Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => {
-                let each = self.disk.usage.containers.iter();
-                each.map(|(container, bytes)| Share { container, bytes: i64::try_from(*bytes).unwrap_or(i64::MAX) }).collect()
+                let containers = self.disk.usage.containers.iter();
+                containers.map(|(container, bytes)| ContainerUsage { container, bytes: i64::try_from(*bytes).unwrap_or(i64::MAX) }).collect()
             }
             _ => Vec::new(),
         }
     }
 }
 
-/// Reasons of the Events about conditions that changed, as upstream names them.
-fn changes(before: &Pressures, now: &Pressures) -> Vec<&'static str> {
-    let name = |pressure: &Pressure, holds: bool| match (pressure, holds) {
+/// Returns upstream's Event reasons for the conditions that changed.
+fn transition_reasons(before: &Pressures, now: &Pressures) -> Vec<&'static str> {
+    let name = |pressure: &Pressure, active: bool| match (pressure, active) {
         (Pressure::Memory, true) => "NodeHasInsufficientMemory",
         (Pressure::Memory, false) => "NodeHasSufficientMemory",
         (Pressure::Disk, true) => "NodeHasDiskPressure",
@@ -284,9 +289,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_tell_what_changed() {
+    fn reports_condition_transitions() {
         let [memory, disk] = [Pressures::from([Pressure::Memory]), Pressures::from([Pressure::Disk])];
-        assert_eq!(changes(&memory, &memory), Vec::<&str>::new());
-        assert_eq!(changes(&memory, &disk), ["NodeHasSufficientMemory", "NodeHasDiskPressure"]);
+        assert_eq!(transition_reasons(&memory, &memory), Vec::<&str>::new());
+        assert_eq!(transition_reasons(&memory, &disk), ["NodeHasSufficientMemory", "NodeHasDiskPressure"]);
     }
 }

@@ -1,7 +1,8 @@
-//! What `du` would say of a directory that a container writes to.
+//! Measures a container-writable directory, like `du`.
 //!
-//! In: a path. Out: bytes and inodes. Never: a link followed; a whole path of something inside, which a container can make longer than the
-//! kernel takes; an open file for every level; a question to what is mounted there, which may never answer.
+//! The contents are untrusted. The walk skips symlink targets and mount points (which may hang),
+//! uses descriptor-relative paths to avoid `PATH_MAX`, and keeps a bounded number of directories
+//! open.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -13,11 +14,12 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags, statx};
 
-/// Bytes of the blocks that stat counts.
-const BLOCK: u64 = 512;
-/// Directories within each other that stay open while they are measured; to deeper ones the way back is `..`.
-const OPEN_LEVELS: usize = 32;
+/// Size in bytes of the blocks that `stat` reports.
+const BLOCK_BYTES: u64 = 512;
+/// Maximum number of ancestor directories kept open. Deeper ones are reopened through `..`.
+const MAX_OPEN_LEVELS: usize = 32;
 
+/// Allocated bytes and inode count of a directory tree.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Size {
     pub bytes: u64,
@@ -25,66 +27,72 @@ pub struct Size {
 }
 
 impl Size {
-    fn add(&mut self, found: &Statx) {
-        self.bytes = self.bytes.saturating_add(found.stx_blocks.saturating_mul(BLOCK));
+    fn add(&mut self, stat: &Statx) {
+        self.bytes = self.bytes.saturating_add(stat.stx_blocks.saturating_mul(BLOCK_BYTES));
         self.inodes = self.inodes.saturating_add(1);
     }
 }
 
-/// A directory on the way to the one that is being measured.
+/// A directory on the traversal stack.
 struct Level {
     open: Option<File>,
     inode: u64,
-    /// Directories in it that are not measured yet, with their inodes.
-    waiting: Vec<(OsString, u64)>,
+    /// Names and inodes of subdirectories that are yet to be visited.
+    pending: Vec<(OsString, u64)>,
 }
 
-/// Entries that go away or are moved meanwhile may count nothing.
-pub fn of(path: &Path) -> io::Result<Size> {
-    let Some(top) = unless_mounted(CWD, path)? else { return Ok(Size::default()) };
-    let (mut sum, mut linked) = (Size::default(), BTreeSet::new());
+/// Measures the tree at `path`. Entries that are removed or moved concurrently may be missed.
+///
+/// # Errors
+///
+/// Fails if `statx` on `path` itself fails.
+pub fn measure(path: &Path) -> io::Result<Size> {
+    let Some(top) = stat_unless_mount(CWD, path)? else { return Ok(Size::default()) };
+    let (mut sum, mut hard_links) = (Size::default(), BTreeSet::new());
     sum.add(&top);
     let mut enter = |directory: File, inode: u64| {
-        let mut waiting = Vec::new();
-        for entry in std::fs::read_dir(within(&directory, ".")).into_iter().flatten().flatten() {
+        let mut pending = Vec::new();
+        for entry in std::fs::read_dir(fd_path(&directory, ".")).into_iter().flatten().flatten() {
             let name = entry.file_name();
-            let Ok(Some(inner)) = unless_mounted(&directory, Path::new(&name)) else { continue };
+            let Ok(Some(inner)) = stat_unless_mount(&directory, Path::new(&name)) else { continue };
             let is_directory = FileType::from_raw_mode(inner.stx_mode.into()).is_dir();
-            // Conda and uv give one file many names: it takes its room once. Each subvolume of btrfs has inode numbers of its own.
-            if is_directory || inner.stx_nlink <= 1 || linked.insert((inner.stx_dev_minor, inner.stx_ino)) {
+            // Count hard links once (conda and uv create many). Inode numbers are only unique per
+            // btrfs subvolume, so the key includes the device.
+            if is_directory || inner.stx_nlink <= 1 || hard_links.insert((inner.stx_dev_minor, inner.stx_ino)) {
                 sum.add(&inner);
             }
             if is_directory {
-                waiting.push((name, inner.stx_ino));
+                pending.push((name, inner.stx_ino));
             }
         }
-        Level { open: Some(directory), inode, waiting }
+        Level { open: Some(directory), inode, pending }
     };
-    let mut way: Vec<Level> = open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
-    while let Some(mut level) = way.pop() {
+    let mut stack: Vec<Level> = open(path).map(|directory| enter(directory, top.stx_ino)).into_iter().collect();
+    while let Some(mut level) = stack.pop() {
         let Some(directory) = &level.open else { continue };
-        if let Some((name, inode)) = level.waiting.pop() {
-            let inner = open(&within(directory, name)).map(|inner| enter(inner, inode));
-            if inner.is_some() && way.len() >= OPEN_LEVELS {
+        if let Some((name, inode)) = level.pending.pop() {
+            let inner = open(&fd_path(directory, name)).map(|inner| enter(inner, inode));
+            if inner.is_some() && stack.len() >= MAX_OPEN_LEVELS {
                 level.open = None;
             }
-            way.extend([level].into_iter().chain(inner));
-        } else if let Some(above) = way.last_mut().filter(|above| above.open.is_none()) {
-            above.open = open(&within(directory, "..")).filter(|found| found.metadata().is_ok_and(|found| found.ino() == above.inode));
+            stack.extend([level].into_iter().chain(inner));
+        } else if let Some(parent) = stack.last_mut().filter(|parent| parent.open.is_none()) {
+            parent.open = open(&fd_path(directory, "..")).filter(|reopened| reopened.metadata().is_ok_and(|reopened| reopened.ino() == parent.inode));
         }
     }
     Ok(sum)
 }
 
-/// Of a link, the link. `None`: something is mounted there. Devices do not tell that: each subvolume of btrfs is one.
-fn unless_mounted(directory: impl AsFd, name: &Path) -> io::Result<Option<Statx>> {
-    let without_asking = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
-    let found = statx(directory, name, without_asking, StatxFlags::BASIC_STATS)?;
-    Ok(Some(found).filter(|found| !found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)))
+/// Stats an entry without following symlinks, or returns `None` for a mount point. Device numbers
+/// cannot detect mounts, because each btrfs subvolume has its own.
+fn stat_unless_mount(directory: impl AsFd, name: &Path) -> io::Result<Option<Statx>> {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    let stat = statx(directory, name, flags, StatxFlags::BASIC_STATS)?;
+    Ok(Some(stat).filter(|stat| !stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)))
 }
 
-/// This link of the kernel's leads to the open directory, wherever it is now.
-fn within(directory: &File, name: impl AsRef<OsStr>) -> PathBuf {
+/// Returns a path to `name` through `/proc/self/fd`, which stays valid if the directory moves.
+fn fd_path(directory: &File, name: impl AsRef<OsStr>) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", directory.as_raw_fd())).join(name.as_ref())
 }
 
@@ -98,38 +106,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_hides_at_the_end_of_a_long_way() {
+    fn measures_trees_deeper_than_path_max() {
         let root = tempfile::tempdir().unwrap();
         let (name, mut directory) = ("d".repeat(200), open(root.path()).unwrap());
-        for _ in 0..2 * OPEN_LEVELS {
-            for made in ["a", &name, "z"] {
-                std::fs::create_dir(within(&directory, made)).unwrap();
+        for _ in 0..2 * MAX_OPEN_LEVELS {
+            for child in ["a", &name, "z"] {
+                std::fs::create_dir(fd_path(&directory, child)).unwrap();
             }
-            std::fs::write(within(&directory, "a/file"), "").unwrap();
-            std::fs::write(within(&directory, "z/file"), "").unwrap();
-            directory = open(&within(&directory, &name)).unwrap();
+            std::fs::write(fd_path(&directory, "a/file"), "").unwrap();
+            std::fs::write(fd_path(&directory, "z/file"), "").unwrap();
+            directory = open(&fd_path(&directory, &name)).unwrap();
         }
-        assert_eq!(of(root.path()).unwrap().inodes, 1 + 10 * OPEN_LEVELS as u64);
+        assert_eq!(measure(root.path()).unwrap().inodes, 1 + 10 * MAX_OPEN_LEVELS as u64);
     }
 
     #[test]
     #[ignore = "requires root and /dev/fuse"]
-    fn a_mount_that_never_answers_is_neither_measured_nor_in_the_way() {
+    fn hung_mount_blocks_neither_measuring_nor_removal() {
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").unwrap();
         let root = tempfile::tempdir().unwrap();
         let volumes = root.path().join("volumes");
         let (outer, dead) = (volumes.join("v"), volumes.join("v/dead"));
         std::fs::create_dir_all(&dead).unwrap();
-        // Nobody reads the device.
+        // The FUSE device is never read, so every request hangs.
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
         nix::mount::mount(Some("dead"), &dead, Some("fuse"), nix::mount::MsFlags::empty(), Some(options.as_str())).unwrap();
-        assert_eq!([&outer, &dead].map(|path| of(path).unwrap().inodes), [1, 0]);
+        assert_eq!([&outer, &dead].map(|path| measure(path).unwrap().inodes), [1, 0]);
         crate::volumes::setup::remove_all(&outer).unwrap();
         assert!(!outer.exists());
     }
 
     #[test]
-    fn a_tree_without_what_links_lead_to_and_each_file_once() {
+    fn skips_symlink_targets_and_counts_hard_links_once() {
         let root = tempfile::tempdir().unwrap();
         let outside = tempfile::tempdir().unwrap();
         std::fs::write(outside.path().join("big"), vec![1; 1 << 20]).unwrap();
@@ -137,7 +145,7 @@ mod tests {
         std::fs::write(root.path().join("a/b/file"), vec![1; 256 << 10]).unwrap();
         std::fs::hard_link(root.path().join("a/b/file"), root.path().join("a/again")).unwrap();
         std::os::unix::fs::symlink(outside.path(), root.path().join("a/link")).unwrap();
-        let size = of(root.path()).unwrap();
+        let size = measure(root.path()).unwrap();
         assert!(((256 << 10)..(512 << 10)).contains(&size.bytes), "{size:?}");
         assert_eq!(size.inodes, 5);
     }

@@ -1,13 +1,15 @@
-//! Directories of the agent below its data directory.
-//!
-//! In: names and uids from the API server. Out: paths. Never: a path outside the data directory.
+//! Layout of the agent's data directory. Names and UIDs are sanitized so that no path escapes it.
 
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 
-/// `<data>/logs/<ns>_<pod>_<uid>/<container>/<attempt>.log`, `<data>/volumes/<uid>/<volume>`, `<data>/memory/<uid>/<volume>` and
-/// `<data>/pods/<uid>.json`.
+/// Builds paths in the data directory:
+///
+/// - `logs/<ns>_<pod>_<uid>/<container>/<attempt>.log`
+/// - `volumes/<uid>/<volume>`
+/// - `memory/<uid>/<volume>`
+/// - `pods/<uid>.json`
 #[derive(Debug, Clone)]
 pub struct Paths {
     data: PathBuf,
@@ -30,60 +32,61 @@ impl Paths {
         self.data.join("volumes")
     }
 
-    /// Volumes whose content the API's objects say (`memory`).
+    /// Root of the tmpfs-backed volumes that are populated from API objects.
     pub fn memory(&self) -> PathBuf {
         self.data.join("memory")
     }
 
-    /// Those of one Pod.
+    /// One Pod's directory under [`Self::memory`].
     pub fn files(&self, uid: &str) -> PathBuf {
-        self.memory().join(safe(uid))
+        self.memory().join(sanitize(uid))
     }
 
-    /// The agent's own records of Pods.
+    /// Directory of the agent's Pod records.
     pub fn records(&self) -> PathBuf {
         self.data.join("pods")
     }
 
     pub fn record(&self, uid: &str) -> PathBuf {
-        self.records().join(format!("{}.json", safe(uid)))
+        self.records().join(format!("{}.json", sanitize(uid)))
     }
 
-    /// Where `localhostProfile` looks for seccomp profiles; an administrator puts them there.
+    /// Directory in which administrators install seccomp profiles for `localhostProfile`.
     pub fn seccomp_profiles(&self) -> PathBuf {
         self.data.join("seccomp")
     }
 
-    /// Logs of one Pod.
+    /// Log directory of one Pod.
     pub fn pod_logs(&self, pod: &Pod) -> PathBuf {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let name = piecework_api::text::cut(name, (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()));
-        self.logs().join(safe(&format!("{namespace}_{name}_{uid}")))
+        let name = piecework_api::text::truncate(name, (libc::NAME_MAX as usize).saturating_sub(namespace.len() + uid.len() + "__".len()));
+        self.logs().join(sanitize(&format!("{namespace}_{name}_{uid}")))
     }
 
     pub fn container_logs(&self, pod: &Pod, container: &str) -> PathBuf {
-        self.pod_logs(pod).join(safe(container))
+        self.pod_logs(pod).join(sanitize(container))
     }
 
     pub fn log(&self, pod: &Pod, container: &str, attempt: u32) -> PathBuf {
         self.container_logs(pod, container).join(format!("{attempt}.log"))
     }
 
-    /// Volumes of one Pod that it writes to itself.
+    /// Directory of one Pod's writable volumes.
     pub fn volumes(&self, uid: &str) -> PathBuf {
-        self.all_volumes().join(safe(uid))
+        self.all_volumes().join(sanitize(uid))
     }
 }
 
-/// The API's names hold neither slashes nor a leading dot; a foreign server might send anything.
-fn safe(name: &str) -> String {
-    let plain: String = name.replace(['/', '\0'], "_");
-    if plain.starts_with('.') || plain.is_empty() { format!("_{plain}") } else { plain }
+/// Makes `name` safe as a path component. Valid API names already are, but the server is not
+/// trusted to enforce that.
+fn sanitize(name: &str) -> String {
+    let sanitized: String = name.replace(['/', '\0'], "_");
+    if sanitized.starts_with('.') || sanitized.is_empty() { format!("_{sanitized}") } else { sanitized }
 }
 
-/// The uid in the name of a Pod's log directory.
+/// Extracts the Pod UID from the name of a log directory.
 pub fn uid_of_log_directory(name: &str) -> Option<&str> {
     name.rsplit('_').next().filter(|uid| !uid.is_empty())
 }
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_leaves_the_data_directory() {
+    fn paths_stay_inside_data_directory() {
         let paths = Paths::new(PathBuf::from("/d"));
         assert_eq!(paths.volumes("../../etc"), PathBuf::from("/d/volumes/_.._.._etc"));
         assert_eq!(paths.volumes(""), PathBuf::from("/d/volumes/_"));
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_names_fit_into_that_of_a_directory() {
+    fn log_directory_name_fits_name_max() {
         let (mut pod, uid) = (Pod::default(), "u".repeat(36));
         (pod.metadata.namespace, pod.metadata.name, pod.metadata.uid) = (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
         let logs = Paths::new(PathBuf::from("/d")).pod_logs(&pod);

@@ -1,6 +1,4 @@
-//! What this machine has left.
-//!
-//! In: /proc, statvfs of two directories. Out: observations, without those that cannot be read. Never: fails.
+//! Reads the host's available memory, disk space, inodes and PIDs.
 
 use std::fs;
 use std::path::Path;
@@ -9,35 +7,37 @@ use piecework_runtime::pids;
 
 use crate::pressure::signal::{Observations, Observed, Signal};
 
-/// Reads everything. `node`: where logs, volumes and what containers write are kept; `images`: the image store. Blocks, shortly.
+/// Reads all eviction signals, omitting unreadable ones. Blocks briefly.
+///
+/// `node` is the directory with logs, volumes and writable layers; `images` is the image store.
 pub fn observe(node: &Path, images: &Path) -> Observations {
-    let mut all = Observations::new();
+    let mut observations = Observations::new();
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    all.extend(memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)));
-    all.extend(pids::capacity().and_then(|capacity| pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)));
+    observations.extend(parse_memory(&read("/proc/meminfo")).map(|memory| (Signal::MemoryAvailable, memory)));
+    observations.extend(pids::capacity().and_then(|capacity| parse_pids(capacity, &read("/proc/loadavg"))).map(|pids| (Signal::PidsAvailable, pids)));
     let disks = [(node, Signal::NodeDiskAvailable, Signal::NodeInodesFree), (images, Signal::ImageDiskAvailable, Signal::ImageInodesFree)];
     for (path, bytes, inodes) in disks {
-        let Ok(found) = nix::sys::statvfs::statvfs(path) else { continue };
-        let size = |blocks: u64| i64::try_from(blocks.saturating_mul(found.fragment_size())).unwrap_or(i64::MAX);
+        let Ok(stat) = nix::sys::statvfs::statvfs(path) else { continue };
+        let size = |blocks: u64| i64::try_from(blocks.saturating_mul(stat.fragment_size())).unwrap_or(i64::MAX);
         let count = |inodes: u64| i64::try_from(inodes).unwrap_or(i64::MAX);
-        all.insert(bytes, Observed { available: size(found.blocks_available()), capacity: size(found.blocks()) });
-        // Some filesystems (btrfs) have no fixed number.
-        if found.files() > 0 {
-            all.insert(inodes, Observed { available: count(found.files_available()), capacity: count(found.files()) });
+        observations.insert(bytes, Observed { available: size(stat.blocks_available()), capacity: size(stat.blocks()) });
+        // Some filesystems (btrfs) have no fixed inode count.
+        if stat.files() > 0 {
+            observations.insert(inodes, Observed { available: count(stat.files_available()), capacity: count(stat.files()) });
         }
     }
-    all
+    observations
 }
 
-/// Do both lie on one filesystem?
+/// Returns `true` if both paths are on the same filesystem.
 pub fn share_filesystem(one: &Path, other: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+    let device = |path: &Path| fs::metadata(path).map(|stat| stat.dev()).ok();
     device(one) == device(other)
 }
 
-/// What the kernel could still give: caches count as available, pages that must stay do not.
-fn memory(meminfo: &str) -> Option<Observed> {
+/// Parses `/proc/meminfo`. Reclaimable caches count as available.
+fn parse_memory(meminfo: &str) -> Option<Observed> {
     let bytes = |name: &str| {
         let rest = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
         rest.trim().strip_suffix("kB")?.trim().parse::<i64>().ok().map(|kibibytes| kibibytes.saturating_mul(1024))
@@ -45,8 +45,9 @@ fn memory(meminfo: &str) -> Option<Observed> {
     Some(Observed { available: bytes("MemAvailable")?, capacity: bytes("MemTotal")? })
 }
 
-/// Numbers for processes and threads: `loadavg` names how many there are, `0.00 0.00 0.00 1/234 5678`.
-fn pids(capacity: i64, loadavg: &str) -> Option<Observed> {
+/// Computes available PIDs from the task count in `/proc/loadavg` (234 in
+/// `0.00 0.00 0.00 1/234 5678`).
+fn parse_pids(capacity: i64, loadavg: &str) -> Option<Observed> {
     let running = loadavg.split_whitespace().nth(3)?.split_once('/')?.1.parse::<i64>().ok()?;
     Some(Observed { available: capacity.saturating_sub(running), capacity })
 }
@@ -57,21 +58,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_the_system() {
+    fn parses_proc_files() {
         let meminfo = "MemTotal:       1000 kB\nMemFree:        1 kB\nMemAvailable:    400 kB\n";
-        assert_eq!(memory(meminfo), Some(Observed { available: 400 << 10, capacity: 1000 << 10 }));
-        assert_eq!(memory(""), None);
-        assert_eq!(pids(1000, "0.00 0.01 0.05 1/234 9999\n"), Some(Observed { available: 766, capacity: 1000 }));
-        assert_eq!(pids(1000, ""), None);
+        assert_eq!(parse_memory(meminfo), Some(Observed { available: 400 << 10, capacity: 1000 << 10 }));
+        assert_eq!(parse_memory(""), None);
+        assert_eq!(parse_pids(1000, "0.00 0.01 0.05 1/234 9999\n"), Some(Observed { available: 766, capacity: 1000 }));
+        assert_eq!(parse_pids(1000, ""), None);
     }
 
     #[test]
-    fn this_machine_has_something_left() {
-        let all = observe(Path::new("/"), Path::new("/nowhere"));
+    fn observes_host_resources() {
+        let observations = observe(Path::new("/"), Path::new("/nowhere"));
         for signal in [Signal::MemoryAvailable, Signal::NodeDiskAvailable, Signal::PidsAvailable] {
-            assert!(all[&signal].available > 0 && all[&signal].available <= all[&signal].capacity, "{signal:?} {all:?}");
+            assert!(observations[&signal].available > 0 && observations[&signal].available <= observations[&signal].capacity, "{signal:?} {observations:?}");
         }
-        assert!(!all.contains_key(&Signal::ImageDiskAvailable));
+        assert!(!observations.contains_key(&Signal::ImageDiskAvailable));
         assert!(share_filesystem(Path::new("/proc"), Path::new("/proc/self")) && !share_filesystem(Path::new("/proc"), Path::new("/sys")));
     }
 }

@@ -1,6 +1,5 @@
-//! Where the images of Pods come from: this agent's own store, or the container runtime's.
-//!
-//! In: references. Out: images, with layers only of the own store. Never: mixes the two.
+//! Access to Pod images, through either the agent's own store or an external container runtime.
+//! Only images from the agent's store have layers.
 
 pub mod stop_signal;
 
@@ -12,7 +11,7 @@ use piecework_images::registry::Keyring;
 use piecework_images::{Error, Image, ImageConfig, ImageStore, host};
 use piecework_runtime::cri::images::{RuntimeImage, RuntimeImages};
 
-/// One of the two.
+/// The image backend of the node.
 #[derive(Clone)]
 pub enum Images {
     Store(ImageStore),
@@ -26,57 +25,80 @@ impl From<ImageStore> for Images {
 }
 
 impl Images {
-    /// By reference or id.
+    /// Looks up an image by reference or ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is invalid or the backend cannot be queried.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         match self {
             Images::Store(store) => store.get(reference).await,
-            Images::Runtime(_) if host::is_named(reference) => Ok(None),
+            Images::Runtime(_) if host::is_host_image(reference) => Ok(None),
             Images::Runtime(runtime) => {
-                // An id is no reference.
+                // An image ID must not be normalized as a reference.
                 let name = Reference::parse(reference)?.to_string();
-                let wanted = if reference.starts_with("sha256:") { reference } else { name.as_str() };
-                Ok(runtime.image(wanted).await.map_err(failed)?.map(image))
+                let key = if reference.starts_with("sha256:") { reference } else { name.as_str() };
+                Ok(runtime.image(key).await.map_err(convert_error)?.map(convert_image))
             }
         }
     }
 
-    /// From its registry; `keyring` is tried before the machine's credentials.
+    /// Pulls an image, trying `keyring` before the host's credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference is invalid, the pull fails, or the host image is requested from an
+    /// external runtime.
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
         match self {
             Images::Store(store) => store.pull_with(reference, keyring).await,
-            Images::Runtime(_) if host::is_named(reference) => {
+            Images::Runtime(_) if host::is_host_image(reference) => {
                 Err(Error::Invalid(format!("the image {} needs piecework's own runtime", host::NAME)))
             }
             Images::Runtime(runtime) => {
                 let parsed = Reference::parse(reference)?;
                 let credentials = keyring.resolve(&parsed.registry, &parsed.repository).await;
                 let warning = credentials.warning.map(|warning| format!("; {warning}")).unwrap_or_default();
-                let pulled = runtime.pull_image(&parsed.to_string(), &credentials.logins).await;
-                pulled.map(image).map_err(|error| Error::Pull { reference: parsed.to_string(), message: format!("{error}{warning}") })
+                let pulled = runtime.pull_image(&parsed.to_string(), &credentials.credentials).await;
+                pulled.map(convert_image).map_err(|error| Error::Pull { reference: parsed.to_string(), message: format!("{error}{warning}") })
             }
         }
     }
 
+    /// Lists all images.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backend cannot be queried.
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         match self {
             Images::Store(store) => store.list().await,
             Images::Runtime(runtime) => {
-                // What is not taken for pulled is not collected.
-                let listed = |one: RuntimeImage| Image { pulled: one.dispensable, ..image(one) };
-                Ok(runtime.list_images().await.map_err(failed)?.into_iter().map(listed).collect())
+                // Only images marked as pulled are garbage collected.
+                let convert = |entry: RuntimeImage| Image { pulled: entry.is_collectable, ..convert_image(entry) };
+                Ok(runtime.list_images().await.map_err(convert_error)?.into_iter().map(convert).collect())
             }
         }
     }
 
-    /// Out: false when pulls are under way, beside which nothing can go.
+    /// Removes an image. Returns `false` if a pull in progress prevents removal.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the backend cannot remove the image.
     pub async fn remove(&self, id: &str) -> Result<bool, Error> {
         match self {
             Images::Store(store) => store.remove_if_idle(id).await,
-            Images::Runtime(runtime) => runtime.remove_image(id).await.map(|()| true).map_err(failed),
+            Images::Runtime(runtime) => runtime.remove_image(id).await.map(|()| true).map_err(convert_error),
         }
     }
 
-    /// Removes what no image needs any more; a container runtime does so itself. Returns how many pieces went.
+    /// Removes unreferenced content and returns the number of items removed. An external runtime
+    /// does this itself.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read or modified.
     pub async fn collect_garbage(&self) -> Result<usize, Error> {
         match self {
             Images::Store(store) => store.collect_garbage().await,
@@ -84,7 +106,7 @@ impl Images {
         }
     }
 
-    /// A directory on the filesystem of the images, if it is known.
+    /// Returns a directory on the image filesystem, if known.
     pub fn root(&self) -> Option<&Path> {
         match self {
             Images::Store(store) => Some(&store.root),
@@ -93,13 +115,13 @@ impl Images {
     }
 }
 
-fn failed(error: piecework_runtime::Error) -> Error {
+fn convert_error(error: piecework_runtime::Error) -> Error {
     Error::Invalid(error.to_string())
 }
 
-fn image(of_runtime: RuntimeImage) -> Image {
-    let RuntimeImage { id, references, size_bytes, entrypoint, cmd, env, working_dir, user, stop_signal, .. } = of_runtime;
+fn convert_image(runtime_image: RuntimeImage) -> Image {
+    let RuntimeImage { id, references, size_bytes, entrypoint, cmd, env, working_dir, user, stop_signal, .. } = runtime_image;
     let config = ImageConfig { entrypoint, cmd, env, working_dir, user, stop_signal, volumes: Vec::new() };
-    // With the policy `Always` the registry is asked about every image, as upstream.
+    // As upstream, pull policy `Always` contacts the registry for every image.
     Image { id, references, digests: Vec::new(), size_bytes, layers: Vec::new(), config, pulled: true }
 }

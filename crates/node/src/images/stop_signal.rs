@@ -1,6 +1,4 @@
-//! Which signal asks a container to end.
-//!
-//! In: the container, its image. Out: a signal number. Never: sends it.
+//! Determines the signal used to stop a container gracefully.
 
 use k8s_openapi::api::core::v1::Container;
 
@@ -8,28 +6,29 @@ use super::Images;
 
 pub const SIGTERM: i32 = libc::SIGTERM;
 pub const SIGKILL: i32 = libc::SIGKILL;
-/// The real-time signals that programs may use (the C library keeps two for itself).
+/// First real-time signal available to applications (glibc reserves two).
 const RTMIN: i32 = 34;
 const RTMAX: i32 = 64;
 
-/// The container's own `lifecycle.stopSignal`, else its image's, else SIGTERM.
-pub async fn polite(images: &Images, container: Option<&Container>, image: Option<&str>) -> i32 {
-    let own = container.and_then(|container| container.lifecycle.as_ref()).and_then(|lifecycle| lifecycle.stop_signal.as_deref());
-    if let Some(number) = own.and_then(number) {
+/// Returns the container's `lifecycle.stopSignal`, falling back to the image's stop signal and then
+/// SIGTERM.
+pub async fn resolve(images: &Images, container: Option<&Container>, image: Option<&str>) -> i32 {
+    let configured = container.and_then(|container| container.lifecycle.as_ref()).and_then(|lifecycle| lifecycle.stop_signal.as_deref());
+    if let Some(number) = configured.and_then(parse_signal) {
         return number;
     }
     if matches!(images, Images::Runtime(_)) {
-        return piecework_runtime::SIGNAL_OF_IMAGE;
+        return piecework_runtime::IMAGE_STOP_SIGNAL;
     }
     let Some(image) = image.filter(|image| !image.is_empty()) else { return SIGTERM };
     match images.get(image).await {
-        Ok(Some(image)) => image.config.stop_signal.as_deref().and_then(number).unwrap_or(SIGTERM),
+        Ok(Some(image)) => image.config.stop_signal.as_deref().and_then(parse_signal).unwrap_or(SIGTERM),
         _ => SIGTERM,
     }
 }
 
-/// `SIGINT`, `INT`, `2`, `SIGRTMIN+3`.
-fn number(text: &str) -> Option<i32> {
+/// Parses a signal such as `SIGINT`, `INT`, `2` or `SIGRTMIN+3`.
+fn parse_signal(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {
         return (1..=RTMAX).contains(&number).then_some(number);
     }
@@ -49,10 +48,10 @@ fn number(text: &str) -> Option<i32> {
 
 #[cfg(test)]
 mod tests {
-    use super::number;
+    use super::parse_signal;
 
     #[test]
-    fn stop_signals() {
+    fn parses_signal_names_and_numbers() {
         let cases = [
             ("SIGINT", Some(2)),
             ("QUIT", Some(3)),
@@ -65,8 +64,8 @@ mod tests {
             ("SIGRTMIN", Some(34)),
             ("SIGRTMIN+31", None),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(number(text), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(parse_signal(text), expected, "{text}");
         }
     }
 }

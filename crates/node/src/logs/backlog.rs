@@ -1,7 +1,7 @@
-//! The files of a log that a reader has yet to read. One that is open stays readable when the shim removes it.
+//! The queue of log files that a reader has yet to read.
 //!
-//! In: the files at the reader's beginning, and those that come. Out: the same in order. Never: more files kept for readers that are
-//! behind than the node allows: they take room on the disk that no Pod is charged for.
+//! An open file stays readable after the shim deletes it. Such files use disk space that is not
+//! charged to any Pod, so they are limited by a node-wide budget.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,75 +10,83 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::segments::{self, Part};
+use super::segments::{self, Segment};
 
-/// How many more files may be kept, for all readers of a node together.
-pub struct Room {
+/// Node-wide budget of files retained for lagging readers.
+pub struct RetentionBudget {
     files: Arc<Semaphore>,
-    /// Told when a reader that goes on finds none. Those who have stopped listen.
-    pub(super) wanted: Notify,
+    /// Notifies stalled readers when an active reader finds the budget exhausted.
+    pub(super) exhausted: Notify,
 }
 
-impl Room {
+impl RetentionBudget {
     pub fn new(files: usize) -> Self {
-        Room { files: Arc::new(Semaphore::new(files)), wanted: Notify::new() }
+        RetentionBudget { files: Arc::new(Semaphore::new(files)), exhausted: Notify::new() }
     }
 
-    pub(super) fn free(&self) -> usize {
+    pub(super) fn available(&self) -> usize {
         self.files.available_permits()
     }
 }
 
+/// Open log segments that follow the one being read, oldest first.
 pub struct Backlog<'a> {
     path: &'a Path,
-    parts: VecDeque<(Part, Option<OwnedSemaphorePermit>)>,
-    /// Inode of the one that is being read.
-    begun: u64,
-    /// Inode of the last of `parts`, or else `begun`.
+    segments: VecDeque<(Segment, Option<OwnedSemaphorePermit>)>,
+    /// Inode of the segment being read.
+    current: u64,
+    /// Inode of the last queued segment, or `current` if the queue is empty.
     newest: u64,
 }
 
 impl<'a> Backlog<'a> {
-    /// `following`: what comes after `first`, which is being read.
-    pub fn new(path: &'a Path, first: &Part, following: VecDeque<Part>) -> Self {
+    /// Creates a backlog of the segments `following` the segment `first`, which is being read.
+    pub fn new(path: &'a Path, first: &Segment, following: VecDeque<Segment>) -> Self {
         let newest = following.back().unwrap_or(first).inode;
-        Backlog { path, parts: following.into_iter().map(|part| (part, None)).collect(), begun: first.inode, newest }
+        Backlog { path, segments: following.into_iter().map(|segment| (segment, None)).collect(), current: first.inode, newest }
     }
 
-    pub fn next(&mut self) -> Option<Part> {
-        let (part, _) = self.parts.pop_front()?;
-        self.begun = part.inode;
-        Some(part)
+    pub fn next(&mut self) -> Option<Segment> {
+        let (segment, _) = self.segments.pop_front()?;
+        self.current = segment.inode;
+        Some(segment)
     }
 
-    /// For a reader that has read all: opens what is there. Out: whether there was any.
+    /// Opens new segments for a reader that has caught up. Returns `true` if any are queued.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the segments cannot be listed or opened.
     pub async fn refill(&mut self) -> io::Result<bool> {
-        segments::after(self.path, self.newest).await?.into_iter().for_each(|part| self.push(part, None));
-        Ok(!self.parts.is_empty())
+        segments::open_after(self.path, self.newest).await?.into_iter().for_each(|segment| self.push(segment, None));
+        Ok(!self.segments.is_empty())
     }
 
-    /// For a reader that is behind: opens what has come. Out: whether there was room for all of it.
-    pub async fn keep(&mut self, room: &Room) -> bool {
-        // A fault that lasts is told by `refill`, after all that is here was read.
-        if room.free() == 0 {
+    /// Opens new segments for a lagging reader. Returns `false` if the budget did not cover all of
+    /// them.
+    pub async fn retain_new(&mut self, budget: &RetentionBudget) -> bool {
+        // Ignore errors: `refill` reports a persistent one after the queued segments have been
+        // read.
+        if budget.available() == 0 {
             return segments::is_last(self.path, self.newest).await.unwrap_or(true);
         }
-        for part in segments::after(self.path, self.newest).await.unwrap_or_default() {
-            let Ok(permit) = Arc::clone(&room.files).try_acquire_owned() else { return false };
-            self.push(part, Some(permit));
+        for segment in segments::open_after(self.path, self.newest).await.unwrap_or_default() {
+            let Ok(permit) = Arc::clone(&budget.files).try_acquire_owned() else { return false };
+            self.push(segment, Some(permit));
         }
         true
     }
 
-    /// Closes the files that take room. Those of them that are still there later are opened again.
-    pub fn give_up(&mut self) {
-        self.parts.retain(|(_, permit)| permit.is_none());
-        self.newest = self.parts.back().map_or(self.begun, |(part, _)| part.inode);
+    /// Closes the segments that count against the budget. They are reopened later if they still
+    /// exist.
+    pub fn release_retained(&mut self) {
+        self.segments.retain(|(_, permit)| permit.is_none());
+        self.newest = self.segments.back().map_or(self.current, |(segment, _)| segment.inode);
     }
 
-    fn push(&mut self, part: Part, permit: Option<OwnedSemaphorePermit>) {
-        self.newest = part.inode;
-        self.parts.push_back((part, permit));
+    fn push(&mut self, segment: Segment, permit: Option<OwnedSemaphorePermit>) {
+        self.newest = segment.inode;
+        self.segments.push_back((segment, permit));
     }
 }
 
@@ -93,24 +101,25 @@ mod tests {
     use super::super::stream::send_watched;
     use super::super::tests::{LOG, next, rotate, write};
     use super::*;
-    use crate::limits::{LOG_PERIOD, LOG_STALL_PATIENCE};
+    use crate::limits::{LOG_POLL_PERIOD, LOG_STALL_TIMEOUT};
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_stopped_reading_leaves_the_room_to_who_goes_on() {
-        // (how long the first has read nothing when the second needs the room, who of them misses a file)
-        for (pause, wanted) in [(LOG_PERIOD, [false, true]), (LOG_STALL_PATIENCE, [true, false])] {
-            let (room, mut followers) = (Arc::new(Room::new(1)), Vec::new());
-            for pause in [pause, LOG_PERIOD] {
+    async fn stalled_reader_yields_budget_to_active_reader() {
+        // (how long the first reader has stalled when the second needs the budget, which readers
+        // see a gap)
+        for (pause, expected) in [(LOG_POLL_PERIOD, [false, true]), (LOG_STALL_TIMEOUT, [true, false])] {
+            let (budget, mut followers) = (Arc::new(RetentionBudget::new(1)), Vec::new());
+            for pause in [pause, LOG_POLL_PERIOD] {
                 let directory = tempfile::tempdir().unwrap();
                 let path = directory.path().join("0.log");
                 write(&path, LOG);
                 let (sender, receiver) = mpsc::channel(1);
                 sender.try_send(Ok(Bytes::new())).unwrap();
-                let (followed, room) = (path.clone(), Arc::clone(&room));
+                let (followed, budget) = (path.clone(), Arc::clone(&budget));
                 let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
-                tokio::spawn(async move { send_watched(&followed, &options, &room, None, async {}, &sender).await });
+                tokio::spawn(async move { send_watched(&followed, &options, &budget, None, async {}, &sender).await });
                 for number in [1, 2, 3] {
-                    tokio::time::sleep(LOG_PERIOD * 4).await;
+                    tokio::time::sleep(LOG_POLL_PERIOD * 4).await;
                     rotate(&path, number);
                     write(&path, LOG);
                 }
@@ -120,12 +129,12 @@ mod tests {
                 tokio::time::sleep(pause).await;
                 followers.push((directory, receiver));
             }
-            for ((_directory, mut receiver), misses) in followers.into_iter().zip(wanted) {
+            for ((_directory, mut receiver), has_gap) in followers.into_iter().zip(expected) {
                 let mut text = String::new();
                 while let Some(chunk) = next(&mut receiver).await {
                     text += &chunk;
                 }
-                assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (misses, if misses { 3 } else { 4 }), "{pause:?}");
+                assert_eq!((text.contains(LOG_GAP), text.matches("four").count()), (has_gap, if has_gap { 3 } else { 4 }), "{pause:?}");
             }
         }
     }

@@ -1,19 +1,19 @@
-//! One line of a log file: `TIME STREAM TAG CONTENT`, tag `F` (full) or `P` (partial, goes on in the next line of the stream).
-//!
-//! In: bytes of a line. Out: its parts. Never: fails as a whole; a line that is not of this form is skipped by its readers.
+//! Parses CRI log lines: `TIME STREAM TAG CONTENT`. The tag is `F` (full) or `P` (partial,
+//! continued in the stream's next line).
 
 use jiff::Timestamp;
 
+/// The output stream that a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stream {
     Stdout,
     Stderr,
 }
 
-/// The parts of a line, without its line feed.
+/// A parsed log line, without its trailing newline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Line<'a> {
-    /// As written: RFC 3339 with nanoseconds.
+    /// The raw timestamp: RFC 3339 with nanoseconds.
     pub time: &'a str,
     pub stream: Stream,
     pub partial: bool,
@@ -26,7 +26,7 @@ impl Line<'_> {
     }
 }
 
-/// Takes a line apart.
+/// Parses one line. Returns `None` if it is malformed.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let mut parts = line.splitn(4, |byte| *byte == b' ');
@@ -36,7 +36,7 @@ pub fn parse(line: &[u8]) -> Option<Line<'_>> {
         b"stderr" => Stream::Stderr,
         _ => return None,
     };
-    // Further tags may follow the first one after colons.
+    // The first tag may be followed by more, separated by colons.
     let partial = match parts.next()?.split(|byte| *byte == b':').next()? {
         b"P" => true,
         b"F" => false,
@@ -52,7 +52,7 @@ mod tests {
     type Parts = (Stream, bool, &'static [u8]);
 
     #[test]
-    fn lines() {
+    fn parses_lines() {
         let line = |stream, partial, content: &'static [u8]| Some((stream, partial, content));
         let cases: [(&[u8], Option<Parts>); 8] = [
             (b"2024-01-01T00:00:00.5Z stdout F hello world\n", line(Stream::Stdout, false, b"hello world")),
@@ -64,8 +64,8 @@ mod tests {
             (b"garbage", None),
             (b"", None),
         ];
-        for (bytes, wanted) in cases {
-            assert_eq!(parse(bytes).map(|line| (line.stream, line.partial, line.content)), wanted, "{bytes:?}");
+        for (bytes, expected) in cases {
+            assert_eq!(parse(bytes).map(|line| (line.stream, line.partial, line.content)), expected, "{bytes:?}");
         }
     }
 }

@@ -10,5 +10,5 @@ mod tail;
 #[cfg(test)]
 mod tests;
 
-pub use backlog::Room;
+pub use backlog::RetentionBudget;
 pub use stream::last_bytes;

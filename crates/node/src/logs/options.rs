@@ -1,14 +1,11 @@
-//! What a reader of a log asked for (API reference, PodLogOptions).
-//!
-//! In: the query of a request. Out: options, or the field that is wrong. Never: a clock (`sinceSeconds` is turned into a time by the
-//! caller).
+//! Parses the options of a log request (`PodLogOptions` in the API reference).
 
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 
 use super::cri::Stream;
 
-/// The query as it is sent.
+/// Raw query parameters of a log request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Query {
@@ -20,13 +17,14 @@ pub struct Query {
     pub previous: Option<String>,
     pub limit_bytes: Option<u64>,
     pub stream: Option<String>,
-    /// Ours: the run with this `restartCount`, if it has a log. Which one is the newest may change while a request is on its way.
+    /// piecework extension: selects the attempt with this `restartCount`, if it has a log. The
+    /// latest attempt can change while a request is in flight.
     pub attempt: Option<u32>,
-    /// Ours: see `LogOptions`.
+    /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
 }
 
-/// How to read one log file.
+/// Validated options for reading a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogOptions {
     pub follow: bool,
@@ -34,9 +32,10 @@ pub struct LogOptions {
     pub since: Option<Timestamp>,
     pub timestamps: bool,
     pub limit_bytes: Option<u64>,
-    /// None: both.
+    /// `None` selects both streams.
     pub stream: Option<Stream>,
-    /// Rotated files are kept while the follower is behind, and a line tells where some are missing all the same.
+    /// Retain rotated files while the follower lags, and insert a marker line wherever output was
+    /// lost anyway.
     pub whole: bool,
 }
 
@@ -45,7 +44,11 @@ impl Query {
         is_true(self.previous.as_deref())
     }
 
-    /// Errors name the parameter.
+    /// Validates the query, resolving `sinceSeconds` relative to `now`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message that names the invalid parameter.
     pub fn options(&self, now: Timestamp) -> Result<LogOptions, String> {
         let since = match (self.since_seconds, self.since_time.as_deref().filter(|text| !text.is_empty())) {
             (Some(_), Some(_)) => return Err("at most one of sinceTime or sinceSeconds may be specified".into()),
@@ -79,7 +82,7 @@ impl Query {
     }
 }
 
-/// A parameter without a value counts as given.
+/// Parses a boolean parameter. An empty value counts as true.
 fn is_true(text: Option<&str>) -> bool {
     matches!(text, Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE"))
 }
@@ -90,20 +93,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
+    fn validates_queries() {
         let now: Timestamp = "2024-01-01T01:00:00Z".parse().unwrap();
-        let options = Query { follow: Some("true".into()), since_seconds: Some(3600), timestamps: Some("1".into()), ..Query::default() };
-        let got = options.options(now).unwrap();
-        assert!(got.follow && got.timestamps);
-        assert_eq!(got.since.unwrap().to_string(), "2024-01-01T00:00:00Z");
-        let wrong = [
+        let query = Query { follow: Some("true".into()), since_seconds: Some(3600), timestamps: Some("1".into()), ..Query::default() };
+        let parsed = query.options(now).unwrap();
+        assert!(parsed.follow && parsed.timestamps);
+        assert_eq!(parsed.since.unwrap().to_string(), "2024-01-01T00:00:00Z");
+        let invalid = [
             Query { since_seconds: Some(0), ..Query::default() },
             Query { since_seconds: Some(1), since_time: Some("2024-01-01T00:00:00Z".into()), ..Query::default() },
             Query { since_time: Some("yesterday".into()), ..Query::default() },
             Query { limit_bytes: Some(0), ..Query::default() },
             Query { stream: Some("stdin".into()), ..Query::default() },
         ];
-        for query in wrong {
+        for query in invalid {
             assert!(query.options(now).is_err(), "{query:?}");
         }
     }

@@ -1,56 +1,61 @@
-//! Which log file answers a request, or why none does (texts of spec/api.md 4.4).
-//!
-//! In: the Pod's status, the attempts that have a file. Out: an attempt, or status code and text. Never: I/O.
+//! Selects the container attempt whose log serves a request. Error messages follow spec/api.md 4.4.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
 use crate::pod::spec;
 
-/// An answer without a log.
+/// HTTP status and message for a request that has no log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoLog {
     pub code: u16,
     pub message: String,
 }
 
-/// The attempt whose log is wanted. `files`: attempts with a log file, ascending.
-pub fn attempt(pod: &Pod, container: &str, previous: bool, files: &[u32]) -> Result<u32, NoLog> {
+/// Selects the attempt to read. `files` lists the attempts that have a log file, in ascending
+/// order.
+///
+/// # Errors
+///
+/// Returns 400 if the container is unknown or has no matching attempt, and 404 if its log is
+/// missing from this node.
+pub fn select_attempt(pod: &Pod, container: &str, previous: bool, files: &[u32]) -> Result<u32, NoLog> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    let bad = |message: String| Err(NoLog { code: 400, message });
+    let bad_request = |message: String| Err(NoLog { code: 400, message });
     if !spec::has_container(pod, container) {
-        return bad(format!("container {container} is not valid for pod {name}"));
+        return bad_request(format!("container {container} is not valid for pod {name}"));
     }
-    let known = pod.status.as_ref().and_then(|status| spec::container_statuses(status).find(|status| status.name == container));
+    let container_status = pod.status.as_ref().and_then(|status| spec::container_statuses(status).find(|status| status.name == container));
     if previous {
-        // While it waits for a restart, the newest run is the previous one.
-        let wanted = if has_run(known) { files.iter().rev().nth(1) } else { files.last() };
-        return match wanted {
+        // While the container awaits a restart, its latest attempt counts as the previous one.
+        let selected = if has_run(container_status) { files.iter().rev().nth(1) } else { files.last() };
+        return match selected {
             Some(attempt) => Ok(*attempt),
-            None => bad(format!("previous terminated container {container:?} in pod {name:?} not found")),
+            None => bad_request(format!("previous terminated container {container:?} in pod {name:?} not found")),
         };
     }
     if let Some(newest) = files.last() {
         return Ok(*newest);
     }
-    let state = known.and_then(|status| status.state.as_ref());
-    if state.and_then(|state| state.terminated.as_ref()).is_some_and(|ended| ended.container_id.is_none()) {
-        return bad(format!("container {container:?} in pod {name:?} is terminated"));
+    let state = container_status.and_then(|status| status.state.as_ref());
+    if state.and_then(|state| state.terminated.as_ref()).is_some_and(|terminated| terminated.container_id.is_none()) {
+        return bad_request(format!("container {container:?} in pod {name:?} is terminated"));
     }
     let reason = state.and_then(|state| state.waiting.as_ref()?.reason.clone());
-    let why = match reason.as_deref() {
+    let detail = match reason.as_deref() {
         Some("ErrImagePull") => "image can't be pulled".to_owned(),
         Some("ImagePullBackOff") => "trying and failing to pull image".to_owned(),
         Some(reason) => reason.to_owned(),
-        // The status is not written yet, or the log went with an earlier data directory or when the disk was full.
-        None if known.is_some_and(|status| status.container_id.is_some()) => {
+        // The status is stale, or the log was lost with an old data directory or removed under disk
+        // pressure.
+        None if container_status.is_some_and(|status| status.container_id.is_some()) => {
             return Err(NoLog { code: 404, message: format!("the log of container {container:?} in pod {name:?} is not on this node") });
         }
         None => "ContainerCreating".to_owned(),
     };
-    bad(format!("container {container:?} in pod {name:?} is waiting to start: {why}"))
+    bad_request(format!("container {container:?} in pod {name:?} is waiting to start: {detail}"))
 }
 
-/// Its state is that of its newest run, so the run before is the previous one.
+/// Returns `true` if the container's state describes its latest attempt (running or terminated).
 fn has_run(status: Option<&ContainerStatus>) -> bool {
     status.and_then(|status| status.state.as_ref()).is_some_and(|state| state.running.is_some() || state.terminated.is_some())
 }
@@ -62,11 +67,11 @@ mod tests {
 
     use super::*;
 
-    /// State of container a, container asked for, previous, files, answer.
+    /// (state of container `a`, requested container, previous, files, expected)
     type Case = (Value, &'static str, bool, &'static [u32], Result<u32, &'static str>);
 
     #[test]
-    fn attempts_and_refusals() {
+    fn selects_attempt_or_returns_error() {
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
         let running = json!({"running": {}});
         let cases: Vec<Case> = vec![
@@ -88,14 +93,14 @@ mod tests {
             (json!({"terminated": {"exitCode": 137}}), "a", false, &[], Err("container \"a\" in pod \"p\" is terminated")),
             (running, "b", false, &[0], Err("container b is not valid for pod p")),
         ];
-        for (state, container, previous, files, wanted) in cases {
+        for (state, container, previous, files, expected) in cases {
             let pod: Pod = piecework_codec::from_value(json!({
                 "metadata": {"name": "p"}, "spec": {"containers": [{"name": "a"}]},
                 "status": {"containerStatuses": [{"name": "a", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}
             }))
             .unwrap();
-            let got = attempt(&pod, container, previous, files);
-            assert_eq!(got.as_ref().map_err(|error| error.message.as_str()).copied(), wanted, "{state} {container} {previous} {files:?}");
+            let actual = select_attempt(&pod, container, previous, files);
+            assert_eq!(actual.as_ref().map_err(|error| error.message.as_str()).copied(), expected, "{state} {container} {previous} {files:?}");
         }
     }
 }

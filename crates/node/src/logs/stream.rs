@@ -1,8 +1,7 @@
-//! Reads a log as the text that a container printed, across the files that it was rotated into.
+//! Streams a container's output from its rotated CRI log files.
 //!
-//! In: files in the CRI format and what the reader wants. Out: chunks of text through a channel; its bound slows the reading down to the
-//! client.
-//! Never: a partial line as if it were whole; more than `limitBytes`; a poll of the file, unless the kernel has no watch left.
+//! Chunks go through a bounded channel, which applies the client's backpressure. Following uses
+//! inotify and falls back to polling when no watch is available.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -16,79 +15,87 @@ use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::backlog::{Backlog, Room};
+use super::backlog::{Backlog, RetentionBudget};
 use super::cri::{self, Stream};
 use super::options::LogOptions;
-use super::segments::{self, Part};
+use super::segments::{self, Segment};
 use super::tail::tail_start;
-use crate::limits::{LOG_KEEP_PERIOD, LOG_LINE_BYTES, LOG_PERIOD, LOG_READ_BYTES, LOG_STALL_PATIENCE};
+use crate::limits::{LOG_RETAIN_PERIOD, LOG_LINE_BYTES, LOG_POLL_PERIOD, LOG_READ_BYTES, LOG_STALL_TIMEOUT};
 
-/// Sends the log until its end, or, following, until `ended` has resolved and everything was read. Also ends when the reader goes away.
-/// `room`: for the files that are kept for a reader of the whole log.
+/// Sends the log to `output`. When following, continues until `exited` resolves and everything has
+/// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
+/// [`LogOptions::whole`].
+///
+/// # Errors
+///
+/// Fails if the log cannot be opened, read or watched.
 pub async fn send_log(
     path: &Path,
     options: &LogOptions,
-    room: &Room,
-    ended: impl Future<Output = ()> + Send,
+    budget: &RetentionBudget,
+    exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    // Watched before the first read, so that no change falls between.
+    // Set up the watch before the first read, so that no change is missed.
     let directory = path.parent().unwrap_or(Path::new("."));
-    // The file grows, or another one takes its place.
-    let wanted = libc::IN_MODIFY | libc::IN_CLOSE_WRITE | libc::IN_MOVED_TO;
-    let watch = if options.follow { if_any_left(DirectoryWatch::new(directory, wanted))? } else { None };
-    send_watched(path, options, room, watch, ended, output).await
+    // Wake up when the file grows or is replaced.
+    let mask = libc::IN_MODIFY | libc::IN_CLOSE_WRITE | libc::IN_MOVED_TO;
+    let watch = if options.follow { none_if_exhausted(DirectoryWatch::new(directory, mask))? } else { None };
+    send_watched(path, options, budget, watch, exited, output).await
 }
 
-/// Instances and watches of inotify are counted per user, and others of this machine use them too.
-pub(super) fn if_any_left<T>(made: io::Result<T>) -> io::Result<Option<T>> {
-    match made {
+/// Maps inotify exhaustion to `None`. The limits are per user and shared with other processes.
+pub(super) fn none_if_exhausted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENOSPC)) => Ok(None),
-        made => made.map(Some),
+        result => result.map(Some),
     }
 }
 
-/// `watch`: on the directory of the log. Without one a followed log is looked at every `LOG_PERIOD`.
+/// Implements [`send_log`] with a watch on the log's directory. Without one, polls every
+/// `LOG_POLL_PERIOD`.
 pub(super) async fn send_watched(
     path: &Path,
     options: &LogOptions,
-    room: &Room,
+    budget: &RetentionBudget,
     watch: Option<DirectoryWatch>,
-    ended: impl Future<Output = ()> + Send,
+    exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let (mut part, following) = begin(path, options.tail_lines, options.stream).await?;
-    let room = (options.whole && options.follow).then_some(room);
+    let (mut segment, following) = open_at_start(path, options.tail_lines, options.stream).await?;
+    let budget = (options.whole && options.follow).then_some(budget);
     let mut reader =
-        Reader { output, backlog: Backlog::new(path, &part, following), room, watch: watch.as_ref(), next_look: Instant::now() };
-    let mut text = Text::new(options);
+        Reader { output, backlog: Backlog::new(path, &segment, following), budget, watch: watch.as_ref(), next_scan: Instant::now() };
+    let mut decoder = LogDecoder::new(options);
     let mut buffer = vec![0; LOG_READ_BYTES];
-    let mut over = false;
-    // Number of the last file that was begun.
-    let mut begun = if options.tail_lines.is_some() { part.number } else { 0 };
-    tokio::pin!(ended);
+    let mut has_exited = false;
+    // Number of the most recently started segment.
+    let mut last_number = if options.tail_lines.is_some() { segment.number } else { 0 };
+    tokio::pin!(exited);
     loop {
-        let has_gap = part.number.saturating_sub(std::mem::replace(&mut begun, part.number)) > 1;
-        if has_gap && options.whole && !reader.takes(text.gap()).await? {
+        let has_gap = segment.number.saturating_sub(std::mem::replace(&mut last_number, segment.number)) > 1;
+        if has_gap && options.whole && !reader.send(decoder.mark_gap()).await? {
             return Ok(());
         }
-        while let count @ 1.. = part.file.read(&mut buffer).await? {
-            if !reader.takes(text.take(&buffer[..count])).await? || text.full() {
+        while let count @ 1.. = segment.file.read(&mut buffer).await? {
+            if !reader.send(decoder.decode(&buffer[..count])).await? || decoder.is_at_limit() {
                 return Ok(());
             }
         }
         if let Some(next) = reader.backlog.next() {
-            part = next;
+            segment = next;
             continue;
         }
-        // What follows it says that nothing more is written to this one: it is read to its end once more, then they are.
+        // A newer segment means that this one is complete. Read it to the end once more before
+        // moving on.
         if options.follow && reader.backlog.refill().await? {
             continue;
         }
-        // Also while following, as upstream: the pieces of a progress bar are one line, which may take hours.
-        let rest = text.unfinished();
+        // Flush partial lines even when following, as upstream does: a progress bar is one line
+        // that may take hours.
+        let rest = decoder.flush();
         let may_wait = rest.is_empty();
-        if !reader.takes(rest).await? || text.full() || over || !options.follow {
+        if !reader.send(rest).await? || decoder.is_at_limit() || has_exited || !options.follow {
             return Ok(());
         }
         if !may_wait {
@@ -97,98 +104,104 @@ pub(super) async fn send_watched(
         tokio::select! {
             biased;
             () = output.closed() => return Ok(()),
-            result = change(watch.as_ref()) => result?,
-            // What was written before the end is still read.
-            () = &mut ended => over = true,
+            result = wait_for_change(watch.as_ref()) => result?,
+            // Loop once more to read output written before the exit.
+            () = &mut exited => has_exited = true,
         }
     }
 }
 
-/// Who gets the text, and what waits for it.
+/// A log client and its unread segments.
 struct Reader<'a> {
     output: &'a mpsc::Sender<io::Result<Bytes>>,
     backlog: Backlog<'a>,
-    /// None: nothing is kept for it.
-    room: Option<&'a Room>,
+    /// `None` if no files are retained for this client.
+    budget: Option<&'a RetentionBudget>,
     watch: Option<&'a DirectoryWatch>,
-    next_look: Instant,
+    next_scan: Instant,
 }
 
 impl Reader<'_> {
-    /// False: it has gone. While a chunk waits this uses up what the watch tells, so the file has to be read again afterwards.
-    async fn takes(&mut self, chunk: Bytes) -> io::Result<bool> {
+    /// Sends a chunk and returns `false` if the client is gone. Waiting consumes watch events, so
+    /// the caller must read the file again afterwards.
+    async fn send(&mut self, chunk: Bytes) -> io::Result<bool> {
         if chunk.is_empty() {
             return Ok(true);
         }
         let mut sending = std::pin::pin!(self.output.send(Ok(chunk)));
-        let Some(room) = self.room else { return Ok(sending.await.is_ok()) };
-        let stalled = Instant::now() + LOG_STALL_PATIENCE;
+        let Some(budget) = self.budget else { return Ok(sending.await.is_ok()) };
+        let stall_deadline = Instant::now() + LOG_STALL_TIMEOUT;
         loop {
-            let in_the_way = async {
-                sleep_until(stalled).await;
-                room.wanted.notified().await;
+            let preempted = async {
+                sleep_until(stall_deadline).await;
+                budget.exhausted.notified().await;
             };
             let changed = async {
-                sleep_until(self.next_look).await;
-                change(self.watch).await
+                sleep_until(self.next_scan).await;
+                wait_for_change(self.watch).await
             };
             tokio::select! {
                 biased;
-                () = in_the_way => break,
+                () = preempted => break,
                 result = changed => result?,
                 sent = &mut sending => return Ok(sent.is_ok()),
             }
-            if !self.backlog.keep(room).await && Instant::now() < stalled {
-                room.wanted.notify_waiters();
+            if !self.backlog.retain_new(budget).await && Instant::now() < stall_deadline {
+                budget.exhausted.notify_waiters();
             }
-            self.next_look = Instant::now() + LOG_KEEP_PERIOD;
+            self.next_scan = Instant::now() + LOG_RETAIN_PERIOD;
         }
-        self.backlog.give_up();
+        self.backlog.release_retained();
         Ok(sending.await.is_ok())
     }
 }
 
-async fn change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
+async fn wait_for_change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
     match watch {
         Some(watch) => watch.changed().await,
         None => {
-            tokio::time::sleep(LOG_PERIOD).await;
+            tokio::time::sleep(LOG_POLL_PERIOD).await;
             Ok(())
         }
     }
 }
 
-/// The first file that is wanted, at its place, and those that follow.
-async fn begin(path: &Path, lines: Option<u64>, stream: Option<Stream>) -> io::Result<(Part, VecDeque<Part>)> {
-    let mut parts = segments::all(path).await?;
+/// Returns the first segment to read, positioned at the start offset, and the segments after it.
+async fn open_at_start(path: &Path, lines: Option<u64>, stream: Option<Stream>) -> io::Result<(Segment, VecDeque<Segment>)> {
+    let mut segments = segments::open_all(path).await?;
     let (index, offset) = match lines {
-        Some(lines) => tail_start(&mut parts, lines, stream).await?,
+        Some(lines) => tail_start(&mut segments, lines, stream).await?,
         None => (0, 0),
     };
-    let mut parts: VecDeque<Part> = parts.into_iter().skip(index).collect();
-    for part in &mut parts {
-        part.file.seek(SeekFrom::Start(0)).await?;
+    let mut segments: VecDeque<Segment> = segments.into_iter().skip(index).collect();
+    for segment in &mut segments {
+        segment.file.seek(SeekFrom::Start(0)).await?;
     }
-    let mut first = parts.pop_front().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
+    let mut first = segments.pop_front().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
     first.file.seek(SeekFrom::Start(offset)).await?;
-    Ok((first, parts))
+    Ok((first, segments))
 }
 
-/// The end of a log as one text (for a termination message); `limit` bytes at most, cut at a character.
+/// Returns the last `lines` lines of a log for a termination message, truncated to `limit` bytes at
+/// a character boundary.
+///
+/// # Errors
+///
+/// Fails if the log cannot be opened or read.
 pub async fn last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
-    let (mut part, mut parts) = begin(path, Some(lines), None).await?;
-    let mut text = Text::new(&LogOptions::default());
+    let (mut segment, mut segments) = open_at_start(path, Some(lines), None).await?;
+    let mut decoder = LogDecoder::new(&LogOptions::default());
     let mut buffer = vec![0; LOG_READ_BYTES];
     let mut last: Vec<u8> = Vec::new();
     loop {
-        let count = part.file.read(&mut buffer).await?;
+        let count = segment.file.read(&mut buffer).await?;
         if count == 0
-            && let Some(next) = parts.pop_front()
+            && let Some(next) = segments.pop_front()
         {
-            part = next;
+            segment = next;
             continue;
         }
-        let chunk = if count == 0 { text.unfinished() } else { text.take(&buffer[..count]) };
+        let chunk = if count == 0 { decoder.flush() } else { decoder.decode(&buffer[..count]) };
         last.extend_from_slice(&chunk);
         last.drain(..last.len().saturating_sub(limit));
         if count == 0 {
@@ -199,61 +212,62 @@ pub async fn last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<Str
     Ok(String::from_utf8_lossy(&last[start..]).into_owned())
 }
 
-/// From lines of the file to lines of the container.
-pub struct Text {
+/// Decodes CRI log records into the container's output.
+pub struct LogDecoder {
     options: LogOptions,
-    /// Bytes that may still be given out.
-    left: Option<u64>,
-    /// The beginning of a line of the file whose end was not read yet.
-    begun: Vec<u8>,
-    /// Of each stream that is inside a line, what was not given out yet. Only the first piece of a line has a timestamp.
-    pieces: BTreeMap<Stream, Vec<u8>>,
+    /// Bytes remaining under `limitBytes`.
+    remaining: Option<u64>,
+    /// The start of a record whose newline has not been read yet.
+    partial_record: Vec<u8>,
+    /// Buffered output of each stream that is mid-line. Only the first piece of a line gets a
+    /// timestamp.
+    partial_lines: BTreeMap<Stream, Vec<u8>>,
 }
 
-impl Text {
+impl LogDecoder {
     pub fn new(options: &LogOptions) -> Self {
-        Text { options: options.clone(), left: options.limit_bytes, begun: Vec::new(), pieces: BTreeMap::new() }
+        LogDecoder { options: options.clone(), remaining: options.limit_bytes, partial_record: Vec::new(), partial_lines: BTreeMap::new() }
     }
 
-    /// Nothing more may be given out.
-    pub fn full(&self) -> bool {
-        self.left == Some(0)
+    /// Returns `true` once `limitBytes` is reached.
+    pub fn is_at_limit(&self) -> bool {
+        self.remaining == Some(0)
     }
 
-    /// Text of the lines that are complete now.
-    pub fn take(&mut self, bytes: &[u8]) -> Bytes {
+    /// Consumes file contents and returns the lines that they complete.
+    pub fn decode(&mut self, bytes: &[u8]) -> Bytes {
         let mut text = Vec::with_capacity(bytes.len());
         let mut rest = bytes;
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (line, tail) = rest.split_at(end);
             rest = &tail[1..];
-            if self.begun.is_empty() {
-                self.line(line, &mut text);
+            if self.partial_record.is_empty() {
+                self.decode_record(line, &mut text);
             } else {
-                let mut whole = std::mem::take(&mut self.begun);
-                whole.extend_from_slice(line);
-                self.line(&whole, &mut text);
+                let mut record = std::mem::take(&mut self.partial_record);
+                record.extend_from_slice(line);
+                self.decode_record(&record, &mut text);
             }
         }
-        self.begun.extend_from_slice(rest);
-        self.cut(text)
+        self.partial_record.extend_from_slice(rest);
+        self.apply_limit(text)
     }
 
-    /// What was printed without a line feed so far.
-    pub fn unfinished(&mut self) -> Bytes {
+    /// Returns buffered output that does not end in a newline yet.
+    pub fn flush(&mut self) -> Bytes {
         let mut text = Vec::new();
-        self.pieces.values_mut().for_each(|piece| text.append(piece));
-        self.cut(text)
+        self.partial_lines.values_mut().for_each(|piece| text.append(piece));
+        self.apply_limit(text)
     }
 
-    /// Ends the lines that were begun, and says that others are missing here.
-    fn gap(&mut self) -> Bytes {
-        self.begun.clear();
-        let lines = std::mem::take(&mut self.pieces).into_values().chain([LOG_GAP.into()]);
-        self.cut(lines.flat_map(|line| line.into_iter().chain(*b"\n")).collect())
+    /// Terminates partial lines and appends the gap marker.
+    fn mark_gap(&mut self) -> Bytes {
+        self.partial_record.clear();
+        let lines = std::mem::take(&mut self.partial_lines).into_values().chain([LOG_GAP.into()]);
+        self.apply_limit(lines.flat_map(|line| line.into_iter().chain(*b"\n")).collect())
     }
 
-    fn line(&mut self, line: &[u8], text: &mut Vec<u8>) {
+    fn decode_record(&mut self, line: &[u8], text: &mut Vec<u8>) {
         let Some(parsed) = cri::parse(line) else { return };
         if self.options.stream.is_some_and(|stream| stream != parsed.stream) {
             return;
@@ -262,10 +276,10 @@ impl Text {
             return;
         }
         let timestamp = || if self.options.timestamps { [parsed.time.as_bytes(), b" "].concat() } else { Vec::new() };
-        let mut piece = self.pieces.remove(&parsed.stream).unwrap_or_else(timestamp);
+        let mut piece = self.partial_lines.remove(&parsed.stream).unwrap_or_else(timestamp);
         if !parsed.partial {
-            for part in [piece.as_slice(), parsed.content, b"\n"] {
-                text.extend_from_slice(part);
+            for slice in [piece.as_slice(), parsed.content, b"\n"] {
+                text.extend_from_slice(slice);
             }
             return;
         }
@@ -273,13 +287,13 @@ impl Text {
         if piece.len() > LOG_LINE_BYTES {
             text.append(&mut piece);
         }
-        self.pieces.insert(parsed.stream, piece);
+        self.partial_lines.insert(parsed.stream, piece);
     }
 
-    fn cut(&mut self, mut text: Vec<u8>) -> Bytes {
-        if let Some(left) = &mut self.left {
-            text.truncate(usize::try_from(*left).unwrap_or(usize::MAX));
-            *left -= text.len() as u64;
+    fn apply_limit(&mut self, mut text: Vec<u8>) -> Bytes {
+        if let Some(remaining) = &mut self.remaining {
+            text.truncate(usize::try_from(*remaining).unwrap_or(usize::MAX));
+            *remaining -= text.len() as u64;
         }
         Bytes::from(text)
     }

@@ -1,6 +1,5 @@
-//! Finds where the last n lines of a log begin, reading backwards from its end.
-//!
-//! In: the files of a log and the number of lines. Out: a file and an offset. Never: reads more than those lines and one buffer.
+//! Finds the start of the last N lines of a log by reading backwards, at most one buffer beyond
+//! those lines.
 
 use std::io::SeekFrom;
 
@@ -8,25 +7,32 @@ use tokio::fs::File;
 use tokio::io::{self, AsyncReadExt, AsyncSeekExt};
 
 use super::cri::{self, Stream};
-use super::segments::Part;
+use super::segments::Segment;
 use crate::limits::LOG_READ_BYTES;
 
-/// Where the last `lines` whole lines (of one stream, or of all) begin: index of the file, and offset in it. Pieces that directly precede
-/// the last piece of a line belong to it; an unfinished line at the end counts as one. `parts`: oldest first, not empty.
-pub async fn tail_start(parts: &mut [Part], lines: u64, stream: Option<Stream>) -> io::Result<(usize, u64)> {
-    let newest = parts.len().saturating_sub(1);
-    let end = match parts.last_mut() {
-        Some(part) => part.file.seek(SeekFrom::End(0)).await?,
+/// Returns the segment index and offset at which the last `lines` lines begin, optionally counting
+/// only one stream.
+///
+/// Consecutive partial records belong to the line that they precede, and an unfinished last line
+/// counts as one. `segments` must be non-empty and ordered oldest first.
+///
+/// # Errors
+///
+/// Fails if a segment cannot be read.
+pub async fn tail_start(segments: &mut [Segment], lines: u64, stream: Option<Stream>) -> io::Result<(usize, u64)> {
+    let newest = segments.len().saturating_sub(1);
+    let end = match segments.last_mut() {
+        Some(segment) => segment.file.seek(SeekFrom::End(0)).await?,
         None => 0,
     };
     let mut start = (newest, end);
     if lines == 0 {
         return Ok(start);
     }
-    let mut count = Counter { wanted: lines, stream, found: 0, begun: None, offset: None };
-    for (index, part) in parts.iter_mut().enumerate().rev() {
-        let enough = search(&mut part.file, &mut count).await?;
-        if let Some(offset) = count.offset.take() {
+    let mut counter = LineCounter { target: lines, stream, found: 0, current_stream: None, offset: None };
+    for (index, segment) in segments.iter_mut().enumerate().rev() {
+        let enough = scan_backwards(&mut segment.file, &mut counter).await?;
+        if let Some(offset) = counter.offset.take() {
             start = (index, offset);
         }
         if enough {
@@ -36,11 +42,11 @@ pub async fn tail_start(parts: &mut [Part], lines: u64, stream: Option<Stream>) 
     Ok(start)
 }
 
-/// Reads one file from its end. True: no earlier line is needed.
-async fn search(file: &mut File, count: &mut Counter) -> io::Result<bool> {
+/// Scans one file backwards. Returns `true` once enough lines are found.
+async fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<bool> {
     let mut position = file.seek(SeekFrom::End(0)).await?;
-    // The beginning of a line whose line feed was met already, in reading order.
-    let mut later: Vec<u8> = Vec::new();
+    // The part of the current line that was read from later chunks.
+    let mut carry: Vec<u8> = Vec::new();
     let mut first = true;
     while position > 0 {
         let size = usize::try_from(position).unwrap_or(usize::MAX).min(LOG_READ_BYTES);
@@ -54,35 +60,36 @@ async fn search(file: &mut File, count: &mut Counter) -> io::Result<bool> {
                 continue;
             }
             let mut line = chunk[index + 1..line_end].to_vec();
-            line.append(&mut later);
+            line.append(&mut carry);
             line_end = index;
             let ends_in_line_feed = !first;
             first = false;
-            if count.take(&line, position + index as u64 + 1, ends_in_line_feed) {
+            if counter.push(&line, position + index as u64 + 1, ends_in_line_feed) {
                 return Ok(true);
             }
         }
         let mut rest = chunk[..line_end].to_vec();
-        rest.append(&mut later);
-        later = rest;
+        rest.append(&mut carry);
+        carry = rest;
     }
-    Ok(count.take(&later, 0, !first))
+    Ok(counter.push(&carry, 0, !first))
 }
 
-struct Counter {
-    wanted: u64,
+struct LineCounter {
+    target: u64,
     stream: Option<Stream>,
     found: u64,
-    /// Stream of the line whose earlier pieces are being looked for.
-    begun: Option<Stream>,
-    /// Where the earliest line that counts begins, in the file that is being read.
+    /// Stream of the line whose earlier partial records are being collected.
+    current_stream: Option<Stream>,
+    /// Offset of the earliest counted line in the current file.
     offset: Option<u64>,
 }
 
-impl Counter {
-    /// Takes the line that begins at `offset`, last line first. True: no earlier line is needed.
-    fn take(&mut self, line: &[u8], offset: u64, complete: bool) -> bool {
-        // What follows the last line feed is being written at this moment.
+impl LineCounter {
+    /// Counts the record at `offset`; records arrive in reverse order. Returns `true` once enough
+    /// lines are found.
+    fn push(&mut self, line: &[u8], offset: u64, complete: bool) -> bool {
+        // Anything after the last newline is still being written.
         if !complete {
             return false;
         }
@@ -90,14 +97,14 @@ impl Counter {
         if self.stream.is_some_and(|stream| stream != parsed.stream) {
             return false;
         }
-        let continues = parsed.partial && self.begun == Some(parsed.stream);
+        let continues = parsed.partial && self.current_stream == Some(parsed.stream);
         if !continues {
-            if self.found == self.wanted {
+            if self.found == self.target {
                 return true;
             }
             self.found += 1;
         }
-        self.begun = Some(parsed.stream);
+        self.current_stream = Some(parsed.stream);
         self.offset = Some(offset);
         false
     }

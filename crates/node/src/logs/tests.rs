@@ -1,4 +1,4 @@
-//! Reading, tailing and following of real files.
+//! Tests for reading, tailing and following log files.
 #![allow(clippy::unwrap_used)]
 
 use std::fs::OpenOptions;
@@ -9,12 +9,12 @@ use bytes::Bytes;
 use piecework_api::pod::LOG_GAP;
 use tokio::sync::{mpsc, oneshot};
 
-use super::backlog::{Backlog, Room};
+use super::backlog::{Backlog, RetentionBudget};
 use super::cri::Stream;
 use super::last_bytes;
 use super::options::LogOptions;
 use super::segments;
-use super::stream::{if_any_left, send_log, send_watched};
+use super::stream::{none_if_exhausted, send_log, send_watched};
 use super::tail::tail_start;
 
 pub(super) const LOG: &str = "2024-01-01T00:00:01Z stdout F one\n\
@@ -33,7 +33,7 @@ async fn read(path: &Path, options: &LogOptions) -> String {
     let (result, text) = tokio::join!(
         async move {
             let sender = sender;
-            send_log(path, options, &Room::new(0), std::future::pending(), &sender).await
+            send_log(path, options, &RetentionBudget::new(0), std::future::pending(), &sender).await
         },
         async move {
             let mut text = Vec::new();
@@ -48,7 +48,7 @@ async fn read(path: &Path, options: &LogOptions) -> String {
 }
 
 #[tokio::test]
-async fn options_of_a_reader() {
+async fn applies_log_options() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
@@ -67,20 +67,20 @@ async fn options_of_a_reader() {
         (LogOptions { limit_bytes: Some(6), ..LogOptions::default() }, "one\ntw"),
         (LogOptions { timestamps: true, ..tail(2) }, "2024-01-01T00:00:03Z three\n2024-01-01T00:00:04Z four\n"),
     ];
-    for (options, wanted) in cases {
-        assert_eq!(read(&path, &options).await, wanted, "{options:?}");
+    for (options, expected) in cases {
+        assert_eq!(read(&path, &options).await, expected, "{options:?}");
     }
 }
 
 #[test]
-fn a_line_that_is_given_out_in_parts_has_one_timestamp() {
-    let mut text = super::stream::Text::new(&LogOptions { timestamps: true, ..LogOptions::default() });
-    let parts = [text.take(b"T1 stdout P a\n"), text.unfinished(), text.take(b"T2 stdout F b\nT3 stdout F c\n")];
-    assert_eq!(parts.concat(), b"T1 ab\nT3 c\n");
+fn split_line_has_one_timestamp() {
+    let mut text = super::stream::LogDecoder::new(&LogOptions { timestamps: true, ..LogOptions::default() });
+    let pieces = [text.decode(b"T1 stdout P a\n"), text.flush(), text.decode(b"T2 stdout F b\nT3 stdout F c\n")];
+    assert_eq!(pieces.concat(), b"T1 ab\nT3 c\n");
 }
 
 #[tokio::test]
-async fn an_unfinished_line_is_given_at_the_end() {
+async fn flushes_unfinished_last_line() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, "2024-01-01T00:00:01Z stdout F one\n2024-01-01T00:00:01Z stdout P tw\n2024-01-01T00:00:01Z std");
@@ -89,21 +89,21 @@ async fn an_unfinished_line_is_given_at_the_end() {
 }
 
 #[tokio::test]
-async fn the_tail_of_a_long_file_is_found_across_buffers() {
+async fn tail_spans_multiple_buffers() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     let line = |number: usize| format!("2024-01-01T00:00:01Z stdout F {number} {}\n", "x".repeat(number % 977));
     let lines: Vec<String> = (0..2000).map(line).collect();
     write(&path, &lines.concat());
-    let mut parts = segments::all(&path).await.unwrap();
-    for wanted in [1_usize, 2, 500, 1500, 1999, 2000] {
-        let start = tail_start(&mut parts, wanted as u64, None).await.unwrap();
-        let before: usize = lines[..2000 - wanted].iter().map(String::len).sum();
-        assert_eq!(start, (0, before as u64), "{wanted}");
+    let mut pieces = segments::open_all(&path).await.unwrap();
+    for expected in [1_usize, 2, 500, 1500, 1999, 2000] {
+        let start = tail_start(&mut pieces, expected as u64, None).await.unwrap();
+        let before: usize = lines[..2000 - expected].iter().map(String::len).sum();
+        assert_eq!(start, (0, before as u64), "{expected}");
     }
 }
 
-/// As the shim does it: the full file gets a number, then another one takes its place at once.
+/// Rotates like the shim: links the file under a number, then atomically replaces it.
 pub(super) fn rotate(path: &Path, number: u64) {
     std::fs::hard_link(path, format!("{}.{number}", path.display())).unwrap();
     std::fs::write(path.with_extension("new"), "").unwrap();
@@ -132,17 +132,17 @@ async fn rotated_files_are_read_as_one() {
         (tail(0), ""),
         (since, "two\nthree\n"),
     ];
-    for (options, wanted) in cases {
-        assert_eq!(read(&path, &options).await, wanted, "{options:?}");
+    for (options, expected) in cases {
+        assert_eq!(read(&path, &options).await, expected, "{options:?}");
     }
     assert_eq!(last_bytes(&path, 2, 100).await.unwrap(), "two\nthree\n");
 }
 
 #[tokio::test(start_paused = true)]
-async fn following_needs_no_watch() {
-    for (code, goes_on) in [(libc::EMFILE, true), (libc::ENOSPC, true), (libc::ENOENT, false)] {
-        let refused: std::io::Result<()> = Err(std::io::Error::from_raw_os_error(code));
-        assert_eq!(if_any_left(refused).is_ok(), goes_on, "{code}");
+async fn follow_polls_without_inotify() {
+    for (code, is_tolerated) in [(libc::EMFILE, true), (libc::ENOSPC, true), (libc::ENOENT, false)] {
+        let failure: std::io::Result<()> = Err(std::io::Error::from_raw_os_error(code));
+        assert_eq!(none_if_exhausted(failure).is_ok(), is_tolerated, "{code}");
     }
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
@@ -151,7 +151,7 @@ async fn following_needs_no_watch() {
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_watched(&followed, &options, &Room::new(0), None, std::future::pending(), &sender).await
+        send_watched(&followed, &options, &RetentionBudget::new(0), None, std::future::pending(), &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "one\n");
     write(&path, "2024-01-01T00:00:02Z stdout F two\n");
@@ -161,45 +161,45 @@ async fn following_needs_no_watch() {
 }
 
 #[tokio::test]
-async fn following_goes_on_in_the_next_file() {
+async fn follow_continues_across_rotations() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, "2024-01-01T00:00:01Z stdout F 0\n");
-    let (end, ended) = oneshot::channel::<()>();
+    let (exit, exited) = oneshot::channel::<()>();
     let (sender, mut receiver) = mpsc::channel(1);
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, &Room::new(0), ended, &sender).await
+        let exited = async move { exited.await.unwrap() };
+        send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "0\n");
-    // While nobody takes what was read: several rotations at once, each after a last line.
+    // Rotate several times while the client is not reading.
     for number in 1..=40_u64 {
         write(&path, &format!("2024-01-01T00:00:01Z stdout F {number}\n"));
         if number % 10 == 0 {
             rotate(&path, number / 10);
         }
     }
-    end.send(()).unwrap();
+    exit.send(()).unwrap();
     let mut text = String::new();
     while let Some(chunk) = next(&mut receiver).await {
         text += &chunk;
     }
-    let wanted: String = (1..=40).map(|number| format!("{number}\n")).collect();
-    assert_eq!(text, wanted);
+    let expected: String = (1..=40).map(|number| format!("{number}\n")).collect();
+    assert_eq!(text, expected);
     reader.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn the_termination_message_is_the_end_of_the_log() {
+async fn last_bytes_returns_log_tail() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
     assert_eq!(last_bytes(&path, 2, 2048).await.unwrap(), "three\nfour\n");
     assert_eq!(last_bytes(&path, 80, 6).await.unwrap(), "\nfour\n");
     write(&path, "2024-01-01T00:00:04Z stdout F é\n");
-    assert_eq!(last_bytes(&path, 80, 2).await.unwrap(), "\n", "never half a character");
+    assert_eq!(last_bytes(&path, 80, 2).await.unwrap(), "\n", "must not split a character");
 }
 
 pub(super) async fn next(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) -> Option<String> {
@@ -207,17 +207,17 @@ pub(super) async fn next(receiver: &mut mpsc::Receiver<std::io::Result<Bytes>>) 
 }
 
 #[tokio::test]
-async fn following_waits_for_the_file_and_ends_with_the_container() {
+async fn follow_streams_until_container_exits() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
-    let (end, ended) = oneshot::channel::<()>();
+    let (exit, exited) = oneshot::channel::<()>();
     let (sender, mut receiver) = mpsc::channel(1);
     let followed = path.clone();
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, tail_lines: Some(1), ..LogOptions::default() };
-        let ended = async move { ended.await.unwrap() };
-        send_log(&followed, &options, &Room::new(0), ended, &sender).await
+        let exited = async move { exited.await.unwrap() };
+        send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
     assert_eq!(next(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
@@ -227,23 +227,23 @@ async fn following_waits_for_the_file_and_ends_with_the_container() {
     assert_eq!(next(&mut receiver).await.unwrap(), "si");
     write(&path, "2024-01-01T00:00:06Z stdout F x\n");
     assert_eq!(next(&mut receiver).await.unwrap(), "x\n");
-    // What is written before the end is read, whichever is noticed first.
+    // Output written before the exit is delivered regardless of which event is seen first.
     write(&path, "2024-01-01T00:00:07Z stdout F last\n");
-    end.send(()).unwrap();
+    exit.send(()).unwrap();
     assert_eq!(next(&mut receiver).await.unwrap(), "last\n");
     assert_eq!(next(&mut receiver).await, None);
     reader.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn following_ends_when_the_reader_goes_away() {
+async fn follow_stops_when_client_disconnects() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
     let (sender, mut receiver) = mpsc::channel(1);
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_log(&path, &options, &Room::new(0), std::future::pending(), &sender).await
+        send_log(&path, &options, &RetentionBudget::new(0), std::future::pending(), &sender).await
     });
     assert!(next(&mut receiver).await.is_some());
     drop(receiver);
@@ -251,10 +251,10 @@ async fn following_ends_when_the_reader_goes_away() {
 }
 
 #[tokio::test]
-async fn what_is_gone_is_told_to_who_wants_the_whole() {
+async fn whole_option_marks_missing_segments() {
     let whole = LogOptions { whole: true, ..LogOptions::default() };
     let tail = LogOptions { tail_lines: Some(1), ..whole.clone() };
-    for (numbers, options, wanted) in [
+    for (numbers, options, expected) in [
         ([1, 2], &whole, "ab\nc\n"),
         ([2, 3], &whole, "GAP\nab\nc\n"),
         ([1, 3], &whole, "a\nGAP\nb\nc\n"),
@@ -268,39 +268,39 @@ async fn what_is_gone_is_told_to_who_wants_the_whole() {
             rotate(&path, number);
         }
         write(&path, "T stdout F c\n");
-        assert_eq!(read(&path, options).await.replace(LOG_GAP, "GAP"), wanted, "{numbers:?}");
+        assert_eq!(read(&path, options).await.replace(LOG_GAP, "GAP"), expected, "{numbers:?}");
     }
 }
 
 #[tokio::test]
-async fn removed_files_are_kept_while_there_is_room() {
-    for (files, wanted) in [(9, vec![2, 3, 4, 5, 6]), (2, vec![2, 3, 5, 6]), (0, vec![5, 6])] {
+async fn retains_deleted_segments_within_budget() {
+    for (files, expected) in [(9, vec![2, 3, 4, 5, 6]), (2, vec![2, 3, 5, 6]), (0, vec![5, 6])] {
         let directory = tempfile::tempdir().unwrap();
-        let (path, room) = (directory.path().join("0.log"), Room::new(files));
+        let (path, budget) = (directory.path().join("0.log"), RetentionBudget::new(files));
         write(&path, LOG);
-        let mut read = segments::all(&path).await.unwrap();
+        let mut read = segments::open_all(&path).await.unwrap();
         let mut backlog = Backlog::new(&path, &read[0], [].into());
         for number in 1..=5 {
             rotate(&path, number);
             write(&path, LOG);
             let _ = std::fs::remove_file(format!("{}.{}", path.display(), number - 1));
-            backlog.keep(&room).await;
+            backlog.retain_new(&budget).await;
         }
         while backlog.refill().await.unwrap() {
             read.extend(backlog.next());
         }
-        assert_eq!((read[1..].iter().map(|part| part.number).collect(), room.free()), (wanted, files));
+        assert_eq!((read[1..].iter().map(|segment| segment.number).collect(), budget.available()), (expected, files));
     }
 }
 
 #[tokio::test]
-async fn a_file_is_left_only_when_the_next_is_written_to() {
+async fn advances_only_when_next_segment_has_data() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("0.log");
     write(&path, LOG);
-    let first = segments::all(&path).await.unwrap().remove(0);
+    let first = segments::open_all(&path).await.unwrap().remove(0);
     rotate(&path, 1);
-    assert!(segments::after(&path, first.inode).await.unwrap().is_empty());
+    assert!(segments::open_after(&path, first.inode).await.unwrap().is_empty());
     write(&path, LOG);
-    assert_eq!(segments::after(&path, first.inode).await.unwrap().len(), 1);
+    assert_eq!(segments::open_after(&path, first.inode).await.unwrap().len(), 1);
 }

@@ -1,7 +1,7 @@
-//! Tells load balancers whether this node has endpoints of a Service (`healthCheckNodePort`).
+//! Serves load balancer health checks on each Service's `healthCheckNodePort`.
 //!
-//! In: Services as they change. Out: HTTP on every address of the machine: 200 when an endpoint is here and ready, otherwise 503.
-//! Never: more than `HEALTH_CONNECTIONS` connections for one Service at a time; one that lasts longer than `HEALTH_PATIENCE`.
+//! The response is 200 if the Service has a ready endpoint on this node and 503 otherwise.
+//! Connections are limited in number and duration.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry};
 use std::convert::Infallible;
@@ -17,7 +17,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use piecework_client::error_log::Told;
+use piecework_client::error_log::RecentErrors;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -26,39 +26,39 @@ use tokio::time::timeout;
 
 use super::services::Services;
 use crate::accept;
-use crate::limits::{FORWARDING_RETRY_CAP, HEALTH_CONNECTIONS, HEALTH_PATIENCE};
+use crate::limits::{FORWARDING_RETRY_CAP, MAX_HEALTH_CONNECTIONS, HEALTH_CHECK_TIMEOUT};
 
-/// Runs for ever. Its listeners end with it.
+/// Keeps one listener per health check port. Dropping the future closes them.
 pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
     let mut servers = JoinSet::new();
-    let mut served: BTreeMap<u16, AbortHandle> = BTreeMap::new();
-    let told = Told::default();
+    let mut listeners: BTreeMap<u16, AbortHandle> = BTreeMap::new();
+    let error_log = RecentErrors::default();
     loop {
-        let wanted: BTreeSet<u16> = services.borrow_and_update().values().filter_map(|service| service.health_port).collect();
-        served.retain(|port, server| {
-            let stays = wanted.contains(port);
-            if !stays {
+        let desired: BTreeSet<u16> = services.borrow_and_update().values().filter_map(|service| service.health_port).collect();
+        listeners.retain(|port, server| {
+            let keep = desired.contains(port);
+            if !keep {
                 server.abort();
             }
-            stays
+            keep
         });
         while servers.try_join_next().is_some() {}
-        for port in &wanted {
-            if let Entry::Vacant(vacant) = served.entry(*port) {
+        for port in &desired {
+            if let Entry::Vacant(vacant) = listeners.entry(*port) {
                 match listen(*port).await {
                     Ok(listener) => drop(vacant.insert(servers.spawn(serve(listener, *port, services.clone())))),
                     Err(error) => {
-                        let why = format!("load balancers cannot ask for the Pods here on port {port}: {error}");
-                        if told.is_news(&why) {
-                            tracing::warn!("{why}");
+                        let message = format!("failed to listen on health check node port {port}: {error}");
+                        if error_log.insert(&message) {
+                            tracing::warn!("{message}");
                         }
                     }
                 }
             }
         }
-        let complete = served.len() == wanted.len();
+        let complete = listeners.len() == desired.len();
         let changed = async {
-            // Without a sender nothing changes any more.
+            // The sender is gone, so there will be no more changes.
             if services.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -66,13 +66,13 @@ pub async fn run(mut services: watch::Receiver<Arc<Services>>) -> Infallible {
         if complete {
             changed.await;
         } else {
-            // Whoever has the port may give it back.
+            // Retry later, since the port may become free.
             let _ = timeout(FORWARDING_RETRY_CAP, changed).await;
         }
     }
 }
 
-/// On IPv6 and IPv4; on IPv4 alone where the machine has no IPv6.
+/// Binds a dual-stack socket, falling back to IPv4 on hosts without IPv6.
 async fn listen(port: u16) -> io::Result<TcpListener> {
     match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).await {
         Err(error) if error.kind() != io::ErrorKind::AddrInUse => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await,
@@ -84,44 +84,44 @@ async fn serve(listener: TcpListener, port: u16, services: watch::Receiver<Arc<S
     let mut connections = JoinSet::new();
     let mut open: VecDeque<AbortHandle> = VecDeque::new();
     loop {
-        let (stream, _) = accept::next(&listener, "a connection of a load balancer").await;
+        let (stream, _) = accept::next(&listener, "a health check connection").await;
         while connections.try_join_next().is_some() {}
         open.retain(|connection| !connection.is_finished());
-        // Whoever is silent keeps nobody else waiting.
-        if open.len() >= HEALTH_CONNECTIONS
+        // Close the oldest connection, so that idle clients cannot lock out others.
+        if open.len() >= MAX_HEALTH_CONNECTIONS
             && let Some(oldest) = open.pop_front()
         {
             oldest.abort();
         }
         let services = services.clone();
         open.push_back(connections.spawn(async move {
-            // Whoever got no answer asks again.
-            let _ = timeout(HEALTH_PATIENCE, converse(stream, port, services)).await;
+            // Load balancers retry failed checks.
+            let _ = timeout(HEALTH_CHECK_TIMEOUT, serve_connection(stream, port, services)).await;
         }));
     }
 }
 
-/// One question, whatever its path is.
-async fn converse(stream: TcpStream, port: u16, services: watch::Receiver<Arc<Services>>) -> hyper::Result<()> {
-    let answering = service_fn(move |_: Request<Incoming>| {
-        let (status, body) = state(&services.borrow(), port);
+/// Serves one request, regardless of its path.
+async fn serve_connection(stream: TcpStream, port: u16, services: watch::Receiver<Arc<Services>>) -> hyper::Result<()> {
+    let handler = service_fn(move |_: Request<Incoming>| {
+        let (status, body) = build_response(&services.borrow(), port);
         let mut response = Response::new(Full::<Bytes>::from(body.to_string()));
         *response.status_mut() = status;
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         async move { Ok::<_, Infallible>(response) }
     });
-    http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), answering).await
+    http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), handler).await
 }
 
-/// The fields are upstream's: load balancers may read them.
-fn state(services: &Services, port: u16) -> (StatusCode, Value) {
+/// Builds the response. The body matches upstream's, since load balancers may parse it.
+fn build_response(services: &Services, port: u16) -> (StatusCode, Value) {
     let Some(((namespace, name), service)) = services.iter().find(|(_, service)| service.health_port == Some(port)) else {
-        // Deleted a moment ago.
+        // The Service was just deleted.
         return (StatusCode::SERVICE_UNAVAILABLE, json!({"localEndpoints": 0, "serviceProxyHealthy": true}));
     };
-    let here: BTreeSet<Ipv4Addr> = service.serving().filter(|endpoint| endpoint.here).map(|endpoint| endpoint.address).collect();
-    let status = if here.is_empty() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
-    (status, json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": here.len(), "serviceProxyHealthy": true}))
+    let local: BTreeSet<Ipv4Addr> = service.serving().filter(|endpoint| endpoint.is_local).map(|endpoint| endpoint.address).collect();
+    let status = if local.is_empty() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    (status, json!({"service": {"namespace": namespace, "name": name}, "localEndpoints": local.len(), "serviceProxyHealthy": true}))
 }
 
 #[cfg(test)]
@@ -136,24 +136,24 @@ mod tests {
     use super::super::services::tests::{NODE, from_json, service, slice};
     use super::*;
 
-    const QUESTION: &[u8] = b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n";
+    const REQUEST: &[u8] = b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n";
 
-    async fn ask(address: SocketAddr) -> String {
-        // The port is opened a moment after its Service is known.
+    async fn send_request(address: SocketAddr) -> String {
+        // The listener starts shortly after the Service is published.
         let mut stream = loop {
             match TcpStream::connect(address).await {
                 Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => tokio::task::yield_now().await,
                 connected => break connected.unwrap(),
             }
         };
-        stream.write_all(QUESTION).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        stream.write_all(REQUEST).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     }
 
     #[tokio::test]
-    async fn load_balancers_learn_whether_an_endpoint_is_here() {
+    async fn reports_local_endpoints() {
         let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         let (changed, services) = watch::channel(Arc::default());
         let server = tokio::spawn(run(services));
@@ -166,19 +166,19 @@ mod tests {
             let spec = json!({"type": "LoadBalancer", "clusterIP": "10.96.0.9", "externalTrafficPolicy": "Local", "healthCheckNodePort": address.port()});
             let all = from_json(&[service("web", spec)], &[slice("web", json!([{"port": 8080}]), endpoints.clone())]);
             changed.send_replace(Arc::new(all));
-            let answer = ask(address).await;
-            // Not every machine has IPv6.
+            let response = send_request(address).await;
+            // The host may lack IPv6.
             if TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok() {
-                let other = ask((Ipv6Addr::LOCALHOST, address.port()).into()).await;
+                let other = send_request((Ipv6Addr::LOCALHOST, address.port()).into()).await;
                 assert!(other.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{endpoints}: {other}");
             }
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-            assert!(head.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{endpoints}: {answer}");
+            let (head, body) = response.split_once("\r\n\r\n").unwrap();
+            assert!(head.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{endpoints}: {response}");
             let expected =
                 json!({"service": {"namespace": "default", "name": "web"}, "localEndpoints": count, "serviceProxyHealthy": true});
             assert_eq!(serde_json::from_str::<Value>(body).unwrap(), expected, "{endpoints}");
         }
-        // Without its Service the port is free again.
+        // Deleting the Service releases the port.
         changed.send_replace(Arc::default());
         while TcpStream::connect(address).await.is_ok() {
             tokio::task::yield_now().await;
@@ -186,25 +186,26 @@ mod tests {
         server.abort();
     }
 
-    /// Time stands still while a blocking task runs, so none of the silent connections ends by itself.
+    /// Paused time does not advance during a blocking task, so the idle connections cannot time
+    /// out.
     #[tokio::test(start_paused = true)]
-    async fn silent_connections_keep_nobody_waiting() {
+    async fn idle_connections_do_not_block_checks() {
         let listener = listen(0).await.unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port()));
         let (_changed, services) = watch::channel(Arc::default());
         let server = tokio::spawn(serve(listener, address.port(), services));
-        let asking = tokio::task::spawn_blocking(move || {
-            let silent: Vec<BlockingStream> = (0..HEALTH_CONNECTIONS).map(|_| BlockingStream::connect(address).unwrap()).collect();
+        let client = tokio::task::spawn_blocking(move || {
+            let idle: Vec<BlockingStream> = (0..MAX_HEALTH_CONNECTIONS).map(|_| BlockingStream::connect(address).unwrap()).collect();
             let mut stream = BlockingStream::connect(address).unwrap();
             stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-            stream.write_all(QUESTION).unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            drop(silent);
-            answer
+            stream.write_all(REQUEST).unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            drop(idle);
+            response
         });
-        let answer = asking.await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+        let response = client.await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
         server.abort();
     }
 }

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use piecework_api::pod::{condition, has_ended, ports};
+use piecework_api::pod::{condition, has_terminated, ports};
 
 use super::services::SERVICE_NAME;
 
@@ -23,7 +23,7 @@ pub fn uses_host_network(pod: &Pod) -> bool {
 /// Builds one slice for each Service and each Pod with a loopback address that it selects.
 pub fn build_slices(services: &[Arc<Service>], pods: &[Arc<Pod>], bridge: Ipv4Addr) -> Vec<Arc<EndpointSlice>> {
     let address = |pod: &Pod| pod.status.as_ref()?.pod_ip.as_deref()?.parse::<IpAddr>().ok();
-    let pods = pods.iter().filter(|pod| uses_host_network(pod) && !has_ended(pod) && address(pod).is_some_and(|ip| ip.is_loopback()));
+    let pods = pods.iter().filter(|pod| uses_host_network(pod) && !has_terminated(pod) && address(pod).is_some_and(|ip| ip.is_loopback()));
     pods.flat_map(|pod| services.iter().filter_map(move |service| build_slice(service, pod, bridge))).map(Arc::new).collect()
 }
 

@@ -1,8 +1,7 @@
-//! How the Pods of this node reach the API server, Services and names.
+//! Pod networking on the node: access to the API server, Services and DNS.
 //!
-//! In: where the API server is, the range of Services' addresses. Out: variables, addresses and rules for Pods.
-//! Never: anything before the first Pod with a network of its own, or a node port, needs it; a listener that answers other machines, except
-//! load balancers (`health`).
+//! The network is set up lazily, when a Pod or node port first needs it. Apart from load balancer
+//! health checks, its listeners serve only local Pods and the host.
 
 mod dns;
 mod health;
@@ -21,37 +20,38 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use piecework_runtime::forwarding::AddressRange;
 
-/// Zone of the cluster's names.
+/// The cluster's DNS domain.
 pub const DOMAIN: &str = "cluster.local";
 /// Port of the Service `kubernetes`.
 pub const API_SERVICE_PORT: u16 = 443;
 
-/// The cluster's names, as one node serves them.
+/// The cluster DNS settings for Pods on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterDns {
-    /// `cluster.local`.
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
     pub server: Ipv4Addr,
 }
 
-/// What one node needs to know of the cluster's network.
+/// Cluster-wide network settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterNetwork {
-    /// Where the API server answers, seen from this machine. An unspecified address (0.0.0.0) stands for every one of this machine's.
+    /// The API server's address as seen from this host. An unspecified address (0.0.0.0) means that
+    /// it listens on all local addresses.
     pub api: SocketAddr,
-    /// Addresses of Services; the first is that of the Service `kubernetes`.
+    /// The Service CIDR. Its first usable address belongs to the `kubernetes` Service.
     pub service_range: AddressRange,
 }
 
 impl ClusterNetwork {
     /// The address of the Service `kubernetes`, by which Pods reach the API server.
     pub fn api_service(&self) -> Ipv4Addr {
-        // Only a range of one address has no second; then the range itself is the Service.
+        // A /32 range has no second address, so use its only one.
         let (first, _) = self.service_range.bits();
         self.service_range.address(1).unwrap_or(Ipv4Addr::from(first))
     }
 
-    /// The API server as processes in the host's network reach it.
+    /// Returns the API server's address for processes in the host network.
     pub fn api_on_host(&self) -> SocketAddr {
         match self.api.ip() {
             address if !address.is_unspecified() => self.api,
@@ -61,11 +61,12 @@ impl ClusterNetwork {
     }
 }
 
-/// Whether a peer is a Pod of this machine or the machine itself: everybody else is turned away from what listens on the bridge's address.
+/// Returns `true` if `peer` is a local Pod or the host. Listeners on the bridge reject all other
+/// peers.
 fn is_local(peer: IpAddr, pods: AddressRange) -> bool {
     match peer {
         IpAddr::V4(address) if pods.contains(address) => true,
-        // Only an own address can be bound.
+        // Binding succeeds only for the host's own addresses.
         address => std::net::UdpSocket::bind((address, 0)).is_ok(),
     }
 }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_api_server_has_the_first_service_address() {
+    fn api_service_uses_first_address() {
         let rows = [
             ("127.0.0.1:6443", "10.96.0.0/12", "10.96.0.1", "127.0.0.1:6443"),
             ("0.0.0.0:6443", "10.43.0.0/16", "10.43.0.1", "127.0.0.1:6443"),
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn only_pods_and_this_machine_are_local() {
+    fn only_local_pods_and_host_are_local() {
         let pods = "10.4.8.0/22".parse().unwrap();
         for (peer, local) in [("10.4.9.7", true), ("127.0.0.1", true), ("10.4.12.1", false), ("198.51.100.77", false)] {
             assert_eq!(is_local(peer.parse().unwrap(), pods), local, "{peer}");

@@ -1,6 +1,4 @@
-//! Places for what Pods ask of the agent over the network, of which one Pod can have only some.
-//!
-//! In: the address of a peer. Out: a place, or none. Never: waits; lets one Pod take the others' places.
+//! A non-blocking concurrency limiter with a per-Pod cap, so that one Pod cannot starve the others.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,36 +7,39 @@ use std::sync::Arc;
 use piecework_runtime::forwarding::AddressRange;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub struct Places {
-    all: Arc<Semaphore>,
-    of_a_pod: usize,
+/// Limits concurrent connections or queries, in total and per Pod.
+pub struct PeerLimiter {
+    total: Arc<Semaphore>,
+    per_pod: usize,
     range: AddressRange,
-    /// Of Pods that have any.
+    /// Semaphores of the Pods that currently hold permits.
     pods: HashMap<IpAddr, Arc<Semaphore>>,
 }
 
-/// Free again when it is dropped.
-pub struct Place {
-    _of_all: OwnedSemaphorePermit,
-    _of_pod: Option<OwnedSemaphorePermit>,
+/// A permit that is released on drop.
+pub struct Permit {
+    _total: OwnedSemaphorePermit,
+    _pod: Option<OwnedSemaphorePermit>,
 }
 
-impl Places {
-    /// `range`: where Pods are. Other peers are this machine itself, whose many programs have one address: it may have all.
-    pub fn new(all: usize, of_a_pod: usize, range: AddressRange) -> Self {
-        Places { all: Arc::new(Semaphore::new(all)), of_a_pod, range, pods: HashMap::new() }
+impl PeerLimiter {
+    /// Creates a limiter for Pods in `range`. Other peers are host processes, which share an
+    /// address and are subject only to the total limit.
+    pub fn new(total: usize, per_pod: usize, range: AddressRange) -> Self {
+        PeerLimiter { total: Arc::new(Semaphore::new(total)), per_pod, range, pods: HashMap::new() }
     }
 
-    pub fn take(&mut self, peer: IpAddr) -> Option<Place> {
-        self.pods.retain(|_, places| places.available_permits() < self.of_a_pod);
-        let of_pod = match peer {
+    /// Returns a permit, or `None` if either limit is reached.
+    pub fn try_acquire(&mut self, peer: IpAddr) -> Option<Permit> {
+        self.pods.retain(|_, semaphore| semaphore.available_permits() < self.per_pod);
+        let pod_permit = match peer {
             IpAddr::V4(address) if self.range.contains(address) => {
-                let places = self.pods.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.of_a_pod)));
-                Some(Arc::clone(places).try_acquire_owned().ok()?)
+                let semaphore = self.pods.entry(peer).or_insert_with(|| Arc::new(Semaphore::new(self.per_pod)));
+                Some(Arc::clone(semaphore).try_acquire_owned().ok()?)
             }
             _ => None,
         };
-        Some(Place { _of_all: Arc::clone(&self.all).try_acquire_owned().ok()?, _of_pod: of_pod })
+        Some(Permit { _total: Arc::clone(&self.total).try_acquire_owned().ok()?, _pod: pod_permit })
     }
 }
 
@@ -48,15 +49,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_pod_leaves_places_for_the_others() {
-        let [one, other, machine]: [IpAddr; 3] = ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
-        let mut places = Places::new(8, 3, "10.4.8.0/22".parse().unwrap());
-        let held: Vec<Place> = std::iter::from_fn(|| places.take(one)).collect();
+    fn one_pod_cannot_take_all_permits() {
+        let [one, other, host]: [IpAddr; 3] = ["10.4.8.2", "10.4.8.3", "127.0.0.1"].map(|text| text.parse().unwrap());
+        let mut limiter = PeerLimiter::new(8, 3, "10.4.8.0/22".parse().unwrap());
+        let held: Vec<Permit> = std::iter::from_fn(|| limiter.try_acquire(one)).collect();
         assert_eq!(held.len(), 3);
-        assert!(places.take(other).is_some() && places.take(machine).is_some());
+        assert!(limiter.try_acquire(other).is_some() && limiter.try_acquire(host).is_some());
         drop(held);
-        assert!(places.take(one).is_some());
-        let all: Vec<Place> = std::iter::from_fn(|| places.take(machine)).collect();
-        assert_eq!((all.len(), places.take(other).is_none()), (8, true));
+        assert!(limiter.try_acquire(one).is_some());
+        let host_permits: Vec<Permit> = std::iter::from_fn(|| limiter.try_acquire(host)).collect();
+        assert_eq!((host_permits.len(), limiter.try_acquire(other).is_none()), (8, true));
     }
 }

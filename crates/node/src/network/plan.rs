@@ -1,44 +1,42 @@
-//! What the machine has to deliver: from Services and Pods to addresses and ports. Pure.
-//!
-//! In: Services with their endpoints, Pods of this node. Out: `Forwarding`, the same for the same input in any order. Never: an endpoint
-//! that is not ready (unless the Service asks for it, or has only terminating ones), a port of a Pod that has ended.
+//! Computes the node's `Forwarding` rules from Services and Pods. The result is independent of
+//! input order.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_api::pod::has_ended;
-use piecework_runtime::forwarding::{Delivery, Forwarding, HostPort, OnlyHere, Protocol, Virtual};
+use piecework_api::pod::has_terminated;
+use piecework_runtime::forwarding::{ServiceBackends, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress};
 
-use super::services::{Endpoint, Port, Reach, Service, Services, protocol};
+use super::services::{Endpoint, Port, ServiceKind, Service, Services, parse_protocol};
 
-/// Adds what Services with an address ask for.
-pub fn services(all: &Services, forwarding: &mut Forwarding) {
-    for service in all.values() {
-        let Reach::Address(address) = service.reach else { continue };
+/// Adds rules for all Services that have a cluster IP.
+pub fn add_services(services: &Services, forwarding: &mut Forwarding) {
+    for service in services.values() {
+        let ServiceKind::ClusterIp(address) = service.kind else { continue };
         for port in &service.ports {
-            let delivery = Delivery { endpoints: select_endpoints(service, port, false), sticky_seconds: service.sticky_seconds };
-            let inside = Virtual { address, protocol: port.protocol, port: port.port };
+            let delivery = ServiceBackends { endpoints: select_endpoints(service, port, false), affinity_seconds: service.sticky_seconds };
+            let frontend = ServiceAddress { address, protocol: port.protocol, port: port.port };
             if let Some(number) = port.node_port.filter(|_| !delivery.endpoints.is_empty()) {
-                forwarding.node_ports.insert((port.protocol, number), inside);
+                forwarding.node_ports.insert((port.protocol, number), frontend);
             }
-            if let Some(only) = only_here(service, port) {
-                forwarding.only_here.insert(inside, only);
+            if let Some(local) = local_policy(service, port) {
+                forwarding.local_traffic.insert(frontend, local);
             }
-            forwarding.services.insert(inside, delivery);
+            forwarding.services.insert(frontend, delivery);
         }
     }
 }
 
-/// `None`: everybody meets all endpoints.
-fn only_here(service: &Service, port: &Port) -> Option<OnlyHere> {
+/// Returns the node-local endpoints if either traffic policy is `Local`.
+fn local_policy(service: &Service, port: &Port) -> Option<LocalTraffic> {
     let (from_pods, from_outside) = (service.internal_local, service.external_local);
-    (from_pods || from_outside).then(|| OnlyHere { endpoints: select_endpoints(service, port, true), from_pods, from_outside })
+    (from_pods || from_outside).then(|| LocalTraffic { endpoints: select_endpoints(service, port, true), from_pods, from_outside })
 }
 
 /// Returns the ready endpoints or, without any, the terminating ones that still serve (KEP-1669).
 fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<SocketAddrV4> {
-    let in_scope = |endpoint: &&Endpoint| endpoint.here || !local_only;
+    let in_scope = |endpoint: &&Endpoint| endpoint.is_local || !local_only;
     let ready = endpoints(service.serving().filter(in_scope), port);
     if ready.is_empty() { endpoints(service.endpoints.iter().filter(in_scope).filter(|endpoint| endpoint.draining), port) } else { ready }
 }
@@ -46,8 +44,8 @@ fn select_endpoints(service: &Service, port: &Port, local_only: bool) -> Vec<Soc
 fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Vec<SocketAddrV4> {
     let mut all: Vec<SocketAddrV4> = serving
         .flat_map(|endpoint| {
-            let ports = endpoint.ports.iter().filter(|behind| behind.name == port.name && behind.protocol == port.protocol);
-            ports.map(|behind| SocketAddrV4::new(endpoint.address, behind.port))
+            let ports = endpoint.ports.iter().filter(|target| target.name == port.name && target.protocol == port.protocol);
+            ports.map(|target| SocketAddrV4::new(endpoint.address, target.port))
         })
         .collect();
     all.sort_unstable();
@@ -55,53 +53,55 @@ fn endpoints<'a>(serving: impl Iterator<Item = &'a Endpoint>, port: &Port) -> Ve
     all
 }
 
-/// A port of the machine's loopback and where it leads: kernels do not translate those addresses, so connections are passed on.
+/// A loopback address and its target. The kernel does not NAT loopback addresses, so these
+/// connections are relayed.
 pub type LoopbackPort = (SocketAddrV4, SocketAddrV4);
 
-/// Node ports on the loopback lead to the same port of another address of the machine.
-pub fn node_ports_on_loopback(forwarding: &Forwarding, own: Ipv4Addr) -> impl Iterator<Item = LoopbackPort> {
+/// Maps each TCP node port on loopback to the same port on `host`, another local address.
+pub fn node_ports_on_loopback(forwarding: &Forwarding, host: Ipv4Addr) -> impl Iterator<Item = LoopbackPort> {
     let tcp = forwarding.node_ports.keys().filter(|(protocol, _)| *protocol == Protocol::Tcp);
-    tcp.map(move |(_, port)| (SocketAddrV4::new(Ipv4Addr::LOCALHOST, *port), SocketAddrV4::new(own, *port)))
+    tcp.map(move |(_, port)| (SocketAddrV4::new(Ipv4Addr::LOCALHOST, *port), SocketAddrV4::new(host, *port)))
 }
 
-/// Adds the ports of the machine that Pods ask for. Out: those on the loopback.
-pub fn host_ports(pods: &[Arc<Pod>], forwarding: &mut Forwarding) -> Vec<LoopbackPort> {
+/// Adds rules for the Pods' host ports and returns those that need a loopback relay.
+pub fn add_host_ports(pods: &[Arc<Pod>], forwarding: &mut Forwarding) -> Vec<LoopbackPort> {
     let mut loopback = Vec::new();
-    // By age, so that of two Pods that want the same port the first keeps it.
+    // Sort by age, so that the older Pod wins a port conflict.
     let mut pods: Vec<&Arc<Pod>> = pods.iter().collect();
     pods.sort_by_key(|pod| (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), pod.metadata.uid.clone()));
     for pod in pods {
         let Some(spec) = &pod.spec else { continue };
-        let Some(address) = own_address(pod, spec) else { continue };
+        let Some(address) = pod_ip(pod, spec) else { continue };
         let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
         for port in containers.flat_map(|container| container.ports.iter().flatten()) {
-            let (Some(protocol), Ok(inside)) = (protocol(port.protocol.as_deref()), u16::try_from(port.container_port)) else { continue };
-            let Some(outside) = port.host_port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0) else {
+            let (Some(protocol), Ok(container_port)) = (parse_protocol(port.protocol.as_deref()), u16::try_from(port.container_port)) else { continue };
+            let Some(host_port) = port.host_port.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0) else {
                 continue;
             };
-            let Some(host) = host_address(port.host_ip.as_deref()) else { continue };
-            let target = SocketAddrV4::new(address, inside);
+            let Some(host) = parse_host_ip(port.host_ip.as_deref()) else { continue };
+            let target = SocketAddrV4::new(address, container_port);
             if protocol == Protocol::Tcp && host.is_none_or(|host| host.is_loopback()) {
-                let at = SocketAddrV4::new(host.unwrap_or(Ipv4Addr::LOCALHOST), outside);
-                if !loopback.iter().any(|(taken, _)| *taken == at) {
-                    loopback.push((at, target));
+                let frontend = SocketAddrV4::new(host.unwrap_or(Ipv4Addr::LOCALHOST), host_port);
+                if !loopback.iter().any(|(existing, _)| *existing == frontend) {
+                    loopback.push((frontend, target));
                 }
             }
             if !host.is_some_and(|host| host.is_loopback()) {
-                forwarding.host_ports.entry(HostPort { address: host, protocol, port: outside }).or_insert(target);
+                forwarding.host_ports.entry(HostPort { address: host, protocol, port: host_port }).or_insert(target);
             }
         }
     }
     loopback
 }
 
-/// The address of a Pod that runs in a network of its own.
-fn own_address(pod: &Pod, spec: &PodSpec) -> Option<Ipv4Addr> {
-    if has_ended(pod) || spec.host_network == Some(true) { None } else { pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok() }
+/// Returns the IP of an unfinished Pod that has its own network namespace.
+fn pod_ip(pod: &Pod, spec: &PodSpec) -> Option<Ipv4Addr> {
+    if has_terminated(pod) || spec.host_network == Some(true) { None } else { pod.status.as_ref()?.pod_ip.as_deref()?.parse().ok() }
 }
 
-/// `Some(None)`: all addresses. `None`: one that cannot be served (IPv6).
-fn host_address(text: Option<&str>) -> Option<Option<Ipv4Addr>> {
+/// Parses a `hostIP`. Returns `Some(None)` for all addresses and `None` for an unsupported (IPv6)
+/// one.
+fn parse_host_ip(text: Option<&str>) -> Option<Option<Ipv4Addr>> {
     match text.unwrap_or_default() {
         "" => Some(None),
         text => match text.parse().ok()? {
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn services_lead_to_what_is_ready() {
+    fn services_forward_to_ready_endpoints() {
         let http = json!([{"name": "http", "port": 8080}]);
         let two = json!([{"addresses": ["10.4.0.3"]}, {"addresses": ["10.4.0.2"], "conditions": {"ready": false}}]);
         let ports = json!([{"port": 80, "name": "http"}]);
@@ -154,20 +154,20 @@ mod tests {
         ];
         for (spec, slices, expected) in rows {
             let mut forwarding = Forwarding::default();
-            services(&from_json(&[service("s", spec.clone())], &slices), &mut forwarding);
-            let mut seen: Vec<String> = forwarding
+            add_services(&from_json(&[service("s", spec.clone())], &slices), &mut forwarding);
+            let mut actual: Vec<String> = forwarding
                 .services
                 .iter()
-                .map(|(at, delivery)| {
+                .map(|(frontend, delivery)| {
                     let endpoints: String = delivery.endpoints.iter().map(|endpoint| format!(" {endpoint}")).collect();
-                    let sticky = if delivery.sticky_seconds.is_some() { " sticky" } else { "" };
-                    format!("{} {}:{} ->{endpoints}{sticky}", at.protocol.name(), at.address, at.port)
+                    let sticky = if delivery.affinity_seconds.is_some() { " sticky" } else { "" };
+                    format!("{} {}:{} ->{endpoints}{sticky}", frontend.protocol.name(), frontend.address, frontend.port)
                 })
                 .collect();
             let node_ports = forwarding.node_ports.iter();
-            seen.extend(node_ports.map(|((protocol, port), to)| format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)));
-            seen.extend(node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1)).map(|(from, to)| format!("{from} -> {to}")));
-            assert_eq!(seen, expected, "{spec}");
+            actual.extend(node_ports.map(|((protocol, port), to)| format!("{} {port} -> {}:{}", protocol.name(), to.address, to.port)));
+            actual.extend(node_ports_on_loopback(&forwarding, Ipv4Addr::new(10, 4, 0, 1)).map(|(from, to)| format!("{from} -> {to}")));
+            assert_eq!(actual, expected, "{spec}");
         }
     }
 
@@ -182,7 +182,7 @@ mod tests {
         ] {
             let spec = json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80}]});
             let mut forwarding = Forwarding::default();
-            services(&from_json(&[service("s", spec)], &[slice("s", json!([{"port": 80}]), endpoints)]), &mut forwarding);
+            add_services(&from_json(&[service("s", spec)], &[slice("s", json!([{"port": 80}]), endpoints)]), &mut forwarding);
             assert_eq!(format!("{:?}", forwarding.services.values().next().unwrap().endpoints), expected);
         }
     }
@@ -205,20 +205,20 @@ mod tests {
             let spec = json!({"clusterIP": "10.96.0.9", "internalTrafficPolicy": internal, "externalTrafficPolicy": external,
                 "ports": [{"port": 80, "name": "http", "nodePort": 30_080}]});
             let mut forwarding = Forwarding::default();
-            services(&from_json(&[service("s", spec)], &slices), &mut forwarding);
-            let expected = expected.map(|(from_pods, from_outside)| OnlyHere {
+            add_services(&from_json(&[service("s", spec)], &slices), &mut forwarding);
+            let expected = expected.map(|(from_pods, from_outside)| LocalTraffic {
                 endpoints: vec!["10.4.0.3:8080".parse().unwrap()],
                 from_pods,
                 from_outside,
             });
-            assert_eq!(forwarding.only_here.values().next(), expected.as_ref(), "{internal} {external}");
+            assert_eq!(forwarding.local_traffic.values().next(), expected.as_ref(), "{internal} {external}");
             let all: Vec<usize> = forwarding.services.values().map(|delivery| delivery.endpoints.len()).collect();
             assert_eq!((all, forwarding.node_ports.len()), (vec![3], 1), "{internal} {external}");
         }
     }
 
     #[test]
-    fn host_ports_lead_to_running_pods() {
+    fn host_ports_forward_to_running_pods() {
         let running = json!({"phase": "Running", "podIP": "10.4.0.2"});
         let rows = [
             (json!({"hostPort": 8080}), json!({}), running.clone(), vec!["* tcp 8080", "loopback 127.0.0.1:8080"]),
@@ -232,25 +232,25 @@ mod tests {
             (json!({"hostPort": 8080}), json!({}), json!({"phase": "Succeeded", "podIP": "10.4.0.2"}), vec![]),
             (json!({"hostPort": 8080}), json!({}), json!({"phase": "Pending"}), vec![]),
         ];
-        for (port, more, status, expected) in rows {
+        for (port, extra, status, expected) in rows {
             let mut port = port;
             port["containerPort"] = json!(80);
             let mut spec = json!({"containers": [{"name": "a", "ports": [port]}]});
-            spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
             let pod: Pod = piecework_codec::from_value(json!({"metadata": {"uid": "u"}, "spec": spec, "status": status})).unwrap();
             let mut forwarding = Forwarding::default();
-            let loopback = host_ports(&[Arc::new(pod)], &mut forwarding);
-            let mut seen: Vec<String> = forwarding
+            let loopback = add_host_ports(&[Arc::new(pod)], &mut forwarding);
+            let mut actual: Vec<String> = forwarding
                 .host_ports
                 .iter()
-                .map(|(at, target)| {
+                .map(|(frontend, target)| {
                     assert_eq!(target.to_string(), "10.4.0.2:80");
-                    let address = at.address.map_or("*".to_owned(), |address| address.to_string());
-                    format!("{address} {} {}", at.protocol.name(), at.port)
+                    let address = frontend.address.map_or("*".to_owned(), |address| address.to_string());
+                    format!("{address} {} {}", frontend.protocol.name(), frontend.port)
                 })
                 .collect();
-            seen.extend(loopback.iter().map(|(at, _)| format!("loopback {at}")));
-            assert_eq!(seen, expected, "{spec} {status}");
+            actual.extend(loopback.iter().map(|(frontend, _)| format!("loopback {frontend}")));
+            assert_eq!(actual, expected, "{spec} {status}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the Pod network needs from the cluster before any Pod can start.
+//! Checks the cluster prerequisites of the Pod network.
 //!
 //! The agent also does the work of kube-proxy and of a network plugin, so it reads more than
 //! kube-apiserver's Node authorizer allows. The Node stays NotReady until those reads succeed.
@@ -11,7 +11,7 @@ use kube::api::ListParams;
 use kube::{Client, Resource};
 use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::plain;
+use piecework_client::error_log::format_api_error;
 use piecework_codec::Codec;
 use tokio::sync::watch;
 
@@ -68,8 +68,8 @@ impl Prerequisites {
         }
         if self.needs_pod_cidr {
             let node = Api::<Node>::all(self.client.clone()).get_opt(&self.node).await;
-            let node = node.map_err(|error| format!("failed to get the Node: {}", plain(&error)))?;
-            node.as_ref().and_then(routes::announced).ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
+            let node = node.map_err(|error| format!("failed to get the Node: {}", format_api_error(&error)))?;
+            node.as_ref().and_then(routes::pod_cidr).ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
         }
         Ok(())
     }
@@ -78,12 +78,12 @@ impl Prerequisites {
         let resource = K::plural(&());
         match Api::<K>::all(self.client.clone()).list(&ListParams::default().limit(1)).await {
             Ok(_) => Ok(()),
-            // `follow` does without the kinds that a server lacks.
+            // `sync` tolerates kinds that the server does not serve.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 Err(format!("the agent is forbidden to list {resource}; apply piecework's deploy/agent/rbac.yaml to the cluster"))
             }
-            Err(error) => Err(format!("failed to list {resource}: {}", plain(&error))),
+            Err(error) => Err(format!("failed to list {resource}: {}", format_api_error(&error))),
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Passes connections on: from an address that Pods reach to one that only this machine reaches.
+//! A TCP relay for addresses that NAT cannot reach, such as the host's loopback.
 //!
-//! In: a listener, a target. Out: bytes, both ways. Never: looks at them; serves a peer that is neither a Pod here nor this machine; more
-//! connections than `RELAYED_CONNECTIONS` at a time; lets one Pod take the others' places.
+//! Only local Pods and the host are served, with total and per-Pod connection limits.
 
 use std::net::SocketAddr;
 
@@ -10,34 +9,34 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::is_local;
-use super::peer_limits::Places;
+use super::peer_limits::PeerLimiter;
 use crate::accept;
-use crate::limits::{RELAYED_CONNECTIONS, RELAYED_CONNECTIONS_OF_A_POD};
+use crate::limits::{MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD};
 
-/// Runs until it is dropped; connections end with it.
+/// Relays connections to `target`. Dropping the future closes them.
 pub async fn run(listener: TcpListener, target: SocketAddr, pods: AddressRange) {
-    let mut places = Places::new(RELAYED_CONNECTIONS, RELAYED_CONNECTIONS_OF_A_POD, pods);
+    let mut limiter = PeerLimiter::new(MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_POD, pods);
     let mut connections = JoinSet::new();
     loop {
-        let (stream, peer) = accept::next(&listener, "a connection of a Pod").await;
+        let (stream, peer) = accept::next(&listener, "a Pod connection").await;
         while connections.try_join_next().is_some() {}
         if !is_local(peer.ip(), pods) {
             continue;
         }
-        let Some(place) = places.take(peer.ip()) else {
-            tracing::debug!(%peer, %target, "closed a connection: its peer, or all together, have too many");
+        let Some(permit) = limiter.try_acquire(peer.ip()) else {
+            tracing::debug!(%peer, %target, "rejected connection: relay connection limit reached");
             continue;
         };
         connections.spawn(async move {
-            if let Err(error) = pass(stream, target).await {
-                tracing::debug!(%error, %peer, %target, "a relayed connection broke");
+            if let Err(error) = relay(stream, target).await {
+                tracing::debug!(%error, %peer, %target, "relayed connection failed");
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-async fn pass(mut from: TcpStream, target: SocketAddr) -> std::io::Result<()> {
+async fn relay(mut from: TcpStream, target: SocketAddr) -> std::io::Result<()> {
     let mut to = bridge_netns::connect(&target.to_string()).await?;
     from.set_nodelay(true)?;
     to.set_nodelay(true)?;
@@ -52,7 +51,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_go_both_ways_and_ends_are_told() {
+    async fn relays_data_and_half_close() {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let to = target.local_addr().unwrap();
         tokio::spawn(async move {
@@ -67,8 +66,8 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(b"hello").await.unwrap();
         stream.shutdown().await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert_eq!(answer, "HELLO");
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "HELLO");
     }
 }

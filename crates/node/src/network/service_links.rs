@@ -1,12 +1,12 @@
-//! Variables that tell a container where Services are (`enableServiceLinks`, and always the API server). Pure.
+//! Builds the Docker-link-style Service environment variables (`enableServiceLinks`).
 //!
-//! In: addresses and ports of Services. Out: names and values, as the Docker links that the API took them from.
-//! Never: a Service without an address; one of another namespace, except the API server's.
+//! A container gets variables for the API server and for each Service in its namespace that has a
+//! cluster IP.
 
-use super::services::{Reach, Services};
+use super::services::{ServiceKind, Services};
 use super::{API_SERVICE_PORT, ClusterNetwork};
 
-/// One Service as variables show it.
+/// A Service as exposed in environment variables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Link {
     pub name: String,
@@ -15,7 +15,8 @@ pub struct Link {
     pub ports: Vec<(String, u16, String)>,
 }
 
-/// The API server's. In the host's network its own address is told: the Service's is for Pods with a network of their own.
+/// Returns the API server's link. `hostNetwork` Pods get its real address, because the Service
+/// address works only from the Pod network.
 pub fn api(network: &ClusterNetwork, host_network: bool) -> Link {
     let (address, port) = if host_network {
         let api = network.api_on_host();
@@ -26,46 +27,47 @@ pub fn api(network: &ClusterNetwork, host_network: bool) -> Link {
     Link { name: "kubernetes".into(), address, ports: vec![("https".into(), port, "TCP".into())] }
 }
 
-/// Those of one namespace that have an address. The API server's is told in any case, so not again.
-pub fn of_namespace(services: &Services, namespace: &str) -> Vec<Link> {
-    let inside = services.iter().filter(|((has, name), _)| has == namespace && (namespace, name.as_str()) != ("default", "kubernetes"));
-    let links = inside.filter_map(|((_, name), service)| {
-        let Reach::Address(address) = service.reach else { return None };
+/// Returns links for the Services in `namespace` that have a cluster IP, except the API server's,
+/// which is added separately.
+pub fn for_namespace(services: &Services, namespace: &str) -> Vec<Link> {
+    let in_namespace = services.iter().filter(|((candidate, name), _)| candidate == namespace && (namespace, name.as_str()) != ("default", "kubernetes"));
+    let links = in_namespace.filter_map(|((_, name), service)| {
+        let ServiceKind::ClusterIp(address) = service.kind else { return None };
         let ports = service.ports.iter().map(|port| (port.name.clone(), port.port, port.protocol.name().to_uppercase()));
         Some(Link { name: name.clone(), address: address.to_string(), ports: ports.collect() })
     });
     links.collect()
 }
 
-/// The variables of all links, in their order.
+/// Returns the environment variables of `links`, in order.
 pub fn variables(links: &[Link]) -> Vec<(String, String)> {
-    links.iter().flat_map(of_one).collect()
+    links.iter().flat_map(link_variables).collect()
 }
 
-fn of_one(link: &Link) -> Vec<(String, String)> {
+fn link_variables(link: &Link) -> Vec<(String, String)> {
     let Some((_, first, _)) = link.ports.first() else { return Vec::new() };
-    let name = upper(&link.name);
+    let name = to_env_name(&link.name);
     // An IPv6 address in a URL or before a port needs brackets.
     let host = if link.address.contains(':') { format!("[{}]", link.address) } else { link.address.clone() };
-    let mut all = vec![(format!("{name}_SERVICE_HOST"), link.address.clone()), (format!("{name}_SERVICE_PORT"), first.to_string())];
+    let mut env = vec![(format!("{name}_SERVICE_HOST"), link.address.clone()), (format!("{name}_SERVICE_PORT"), first.to_string())];
     for (port_name, port, _) in link.ports.iter().filter(|(port_name, ..)| !port_name.is_empty()) {
-        all.push((format!("{name}_SERVICE_PORT_{}", upper(port_name)), port.to_string()));
+        env.push((format!("{name}_SERVICE_PORT_{}", to_env_name(port_name)), port.to_string()));
     }
-    for (number, (_, port, protocol)) in link.ports.iter().enumerate() {
+    for (index, (_, port, protocol)) in link.ports.iter().enumerate() {
         let url = format!("{}://{host}:{port}", protocol.to_lowercase());
-        if number == 0 {
-            all.push((format!("{name}_PORT"), url.clone()));
+        if index == 0 {
+            env.push((format!("{name}_PORT"), url.clone()));
         }
         let prefix = format!("{name}_PORT_{port}_{}", protocol.to_uppercase());
-        all.push((prefix.clone(), url));
-        all.push((format!("{prefix}_PROTO"), protocol.to_lowercase()));
-        all.push((format!("{prefix}_PORT"), port.to_string()));
-        all.push((format!("{prefix}_ADDR"), link.address.clone()));
+        env.push((prefix.clone(), url));
+        env.push((format!("{prefix}_PROTO"), protocol.to_lowercase()));
+        env.push((format!("{prefix}_PORT"), port.to_string()));
+        env.push((format!("{prefix}_ADDR"), link.address.clone()));
     }
-    all
+    env
 }
 
-fn upper(name: &str) -> String {
+fn to_env_name(name: &str) -> String {
     name.to_uppercase().replace('-', "_")
 }
 
@@ -74,24 +76,24 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn text(links: &[Link]) -> String {
+    fn render(links: &[Link]) -> String {
         variables(links).into_iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     }
 
     #[test]
-    fn the_api_server_is_told_to_everybody() {
+    fn api_server_variables() {
         let network = ClusterNetwork { api: "0.0.0.0:7443".parse().unwrap(), service_range: "10.96.0.0/12".parse().unwrap() };
         assert_eq!(
-            text(&[api(&network, false)]),
+            render(&[api(&network, false)]),
             "KUBERNETES_SERVICE_HOST=10.96.0.1\nKUBERNETES_SERVICE_PORT=443\nKUBERNETES_SERVICE_PORT_HTTPS=443\nKUBERNETES_PORT=tcp://10.96.0.1:443\n\
              KUBERNETES_PORT_443_TCP=tcp://10.96.0.1:443\nKUBERNETES_PORT_443_TCP_PROTO=tcp\nKUBERNETES_PORT_443_TCP_PORT=443\n\
              KUBERNETES_PORT_443_TCP_ADDR=10.96.0.1\n"
         );
-        assert!(text(&[api(&network, true)]).starts_with("KUBERNETES_SERVICE_HOST=127.0.0.1\nKUBERNETES_SERVICE_PORT=7443\n"));
+        assert!(render(&[api(&network, true)]).starts_with("KUBERNETES_SERVICE_HOST=127.0.0.1\nKUBERNETES_SERVICE_PORT=7443\n"));
     }
 
     #[test]
-    fn a_namespace_has_its_services_with_an_address() {
+    fn links_only_cluster_ip_services_in_namespace() {
         use serde_json::json;
 
         use crate::network::services::tests::{from_json, service};
@@ -104,24 +106,24 @@ mod tests {
             &[],
         );
         let web = Link { name: "web".into(), address: "10.96.0.9".into(), ports: vec![("http".into(), 80, "TCP".into())] };
-        assert_eq!(of_namespace(&services, "default"), [web]);
-        assert_eq!(of_namespace(&services, "other"), []);
+        assert_eq!(for_namespace(&services, "default"), [web]);
+        assert_eq!(for_namespace(&services, "other"), []);
     }
 
     #[test]
-    fn a_service_of_two_ports() {
+    fn multi_port_service_variables() {
         let link = Link {
             name: "my-queue".into(),
             address: "10.96.0.9".into(),
             ports: vec![(String::new(), 6379, "TCP".into()), ("dns-udp".into(), 53, "UDP".into())],
         };
         assert_eq!(
-            text(&[link]),
+            render(&[link]),
             "MY_QUEUE_SERVICE_HOST=10.96.0.9\nMY_QUEUE_SERVICE_PORT=6379\nMY_QUEUE_SERVICE_PORT_DNS_UDP=53\nMY_QUEUE_PORT=tcp://10.96.0.9:6379\n\
              MY_QUEUE_PORT_6379_TCP=tcp://10.96.0.9:6379\nMY_QUEUE_PORT_6379_TCP_PROTO=tcp\nMY_QUEUE_PORT_6379_TCP_PORT=6379\n\
              MY_QUEUE_PORT_6379_TCP_ADDR=10.96.0.9\nMY_QUEUE_PORT_53_UDP=udp://10.96.0.9:53\nMY_QUEUE_PORT_53_UDP_PROTO=udp\n\
              MY_QUEUE_PORT_53_UDP_PORT=53\nMY_QUEUE_PORT_53_UDP_ADDR=10.96.0.9\n"
         );
-        assert_eq!(text(&[Link { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]), "");
+        assert_eq!(render(&[Link { name: "x".into(), address: "10.96.0.9".into(), ports: vec![] }]), "");
     }
 }

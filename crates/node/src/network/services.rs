@@ -1,7 +1,7 @@
-//! Services and who is behind them, as names and rules need them. Pure.
+//! Joins Services with their EndpointSlices into the model used for DNS and forwarding rules.
 //!
-//! In: Services and EndpointSlices of the API, this node's name. Out: one value for each Service, endpoints in a stable order. Never: an
-//! IPv6 address (Pods have IPv4 addresses only); a guess about a Service that is half there.
+//! Only IPv4 is supported. Incomplete Services are skipped, and endpoints are sorted for stable
+//! comparison.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -13,29 +13,30 @@ use piecework_runtime::forwarding::Protocol;
 
 /// Label of an EndpointSlice that names its Service.
 pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// The policy by which connections stay on the node that they come to.
+/// The traffic policy that restricts connections to node-local endpoints.
 const LOCAL: &str = "Local";
-/// How long `sessionAffinity: ClientIP` lasts unless the Service says otherwise, seconds (API reference, ClientIPConfig).
-const STICKY_SECONDS: i32 = 10_800;
+/// Default timeout of `sessionAffinity: ClientIP`, in seconds (API reference, ClientIPConfig).
+const DEFAULT_AFFINITY_SECONDS: i32 = 10_800;
 
 /// How a Service is reached.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Reach {
-    /// By an address of its own.
-    Address(Ipv4Addr),
-    /// By the addresses of its endpoints (`clusterIP: None`).
+pub enum ServiceKind {
+    /// Through a cluster IP.
+    ClusterIp(Ipv4Addr),
+    /// Through its endpoints' addresses (`clusterIP: None`).
     Headless,
-    /// It is another name for something outside.
-    External(String),
+    /// As an alias for an external DNS name.
+    ExternalName(String),
 }
 
+/// A port of a Service or endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Port {
     /// May be empty if it is the only one.
     pub name: String,
     pub port: u16,
     pub protocol: Protocol,
-    /// Of a Service's own ports: the port of every machine that leads to the same.
+    /// The node port, if any. Always `None` for endpoint ports.
     pub node_port: Option<u16>,
 }
 
@@ -47,30 +48,31 @@ pub struct Endpoint {
     pub ready: bool,
     /// Terminating, but still passing its readiness probe.
     pub draining: bool,
-    /// On this node.
-    pub here: bool,
-    /// Named as the Service's ports; what connections to those reach.
+    /// `true` if the endpoint is on this node.
+    pub is_local: bool,
+    /// Target ports, matched to the Service's ports by name.
     pub ports: Vec<Port>,
 }
 
+/// A Service with its endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    pub reach: Reach,
+    pub kind: ServiceKind,
     pub ports: Vec<Port>,
     pub sticky_seconds: Option<u32>,
-    /// Endpoints that are not ready have names, too.
+    /// The Service sets `publishNotReadyAddresses`.
     pub publish_not_ready: bool,
-    /// Pods here that use its address meet only endpoints that are here, too (`internalTrafficPolicy: Local`).
+    /// The Service sets `internalTrafficPolicy: Local`.
     pub internal_local: bool,
-    /// So does who comes from outside to a node port (`externalTrafficPolicy: Local`).
+    /// The Service sets `externalTrafficPolicy: Local`.
     pub external_local: bool,
-    /// Where load balancers ask whether any endpoint is here.
+    /// The `healthCheckNodePort` for load balancers.
     pub health_port: Option<u16>,
     pub endpoints: Vec<Endpoint>,
 }
 
 impl Service {
-    /// Endpoints that take connections.
+    /// Returns the endpoints that accept connections.
     pub fn serving(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(move |endpoint| endpoint.ready || self.publish_not_ready)
     }
@@ -81,7 +83,7 @@ pub type Services = BTreeMap<(String, String), Service>;
 
 /// Joins Services with their slices, as `node` sees them.
 pub fn join(services: &[Arc<v1::Service>], slices: &[Arc<EndpointSlice>], node: &str) -> Services {
-    let mut all: Services = services.iter().filter_map(|service| one(service)).collect();
+    let mut all: Services = services.iter().filter_map(|service| convert_service(service)).collect();
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
         let name = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SERVICE_NAME));
         let (Some(namespace), Some(name)) = (&slice.metadata.namespace, name) else { continue };
@@ -96,43 +98,43 @@ pub fn join(services: &[Arc<v1::Service>], slices: &[Arc<EndpointSlice>], node: 
     all
 }
 
-fn one(service: &v1::Service) -> Option<((String, String), Service)> {
+fn convert_service(service: &v1::Service) -> Option<((String, String), Service)> {
     let key = (service.metadata.namespace.clone()?, service.metadata.name.clone()?);
     let spec = service.spec.as_ref()?;
-    let reach = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
-        (Some("ExternalName"), _) => Reach::External(spec.external_name.clone()?),
-        (_, Some("None")) => Reach::Headless,
-        // Without an address it is not finished, or has an IPv6 one.
-        (_, address) => Reach::Address(address?.parse().ok()?),
+    let kind = match (spec.type_.as_deref(), spec.cluster_ip.as_deref()) {
+        (Some("ExternalName"), _) => ServiceKind::ExternalName(spec.external_name.clone()?),
+        (_, Some("None")) => ServiceKind::Headless,
+        // Skip Services whose cluster IP is unassigned or IPv6.
+        (_, address) => ServiceKind::ClusterIp(address?.parse().ok()?),
     };
     let ports = spec.ports.iter().flatten().filter_map(|port| {
         Some(Port {
             name: port.name.clone().unwrap_or_default(),
             port: port.port.try_into().ok()?,
-            protocol: protocol(port.protocol.as_deref())?,
-            node_port: port_of_node(port.node_port),
+            protocol: parse_protocol(port.protocol.as_deref())?,
+            node_port: to_node_port(port.node_port),
         })
     });
     let sticky = (spec.session_affinity.as_deref() == Some("ClientIP")).then(|| {
         let seconds = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref()?.timeout_seconds);
-        seconds.unwrap_or(STICKY_SECONDS)
+        seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS)
     });
     let external_local = spec.external_traffic_policy.as_deref() == Some(LOCAL);
     let service = Service {
-        reach,
+        kind,
         ports: ports.collect(),
         sticky_seconds: sticky.and_then(|seconds| seconds.try_into().ok()),
         publish_not_ready: spec.publish_not_ready_addresses == Some(true),
         internal_local: spec.internal_traffic_policy.as_deref() == Some(LOCAL),
         external_local,
-        health_port: port_of_node(spec.health_check_node_port).filter(|_| external_local),
+        health_port: to_node_port(spec.health_check_node_port).filter(|_| external_local),
         endpoints: Vec::new(),
     };
     Some((key, service))
 }
 
-/// 0 is none.
-fn port_of_node(number: Option<i32>) -> Option<u16> {
+/// Converts a node port number, treating 0 as unset.
+fn to_node_port(number: Option<i32>) -> Option<u16> {
     number.and_then(|number| u16::try_from(number).ok()).filter(|number| *number != 0)
 }
 
@@ -145,7 +147,7 @@ fn endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint
             Some(Port {
                 name: port.name.clone().unwrap_or_default(),
                 port: port.port?.try_into().ok()?,
-                protocol: protocol(port.protocol.as_deref())?,
+                protocol: parse_protocol(port.protocol.as_deref())?,
                 node_port: None,
             })
         })
@@ -155,21 +157,21 @@ fn endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = Endpoint
         let ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
         let addresses: Vec<Ipv4Addr> = endpoint.addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let draining = endpoint.conditions.as_ref().is_some_and(|state| state.terminating == Some(true) && state.serving != Some(false));
-        let here = endpoint.node_name.as_deref() == Some(node);
+        let is_local = endpoint.node_name.as_deref() == Some(node);
         let (hostname, ports) = (endpoint.hostname.clone(), ports.clone());
         addresses.into_iter().map(move |address| Endpoint {
             address,
             hostname: hostname.clone(),
             ready,
             draining,
-            here,
+            is_local,
             ports: ports.clone(),
         })
     })
 }
 
-/// `None`: one that has no ports here.
-pub fn protocol(name: Option<&str>) -> Option<Protocol> {
+/// Parses a protocol name, defaulting to TCP. Returns `None` if it is unsupported.
+pub fn parse_protocol(name: Option<&str>) -> Option<Protocol> {
     match name.unwrap_or("TCP") {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),
@@ -185,10 +187,10 @@ pub mod tests {
 
     use super::*;
 
-    /// The node whose view the tests take.
+    /// Name of the local node in tests.
     pub const NODE: &str = "here";
 
-    /// Services and slices as the API writes them.
+    /// Builds the model from Service and EndpointSlice JSON.
     pub fn from_json(services: &[Value], slices: &[Value]) -> Services {
         let services: Vec<Arc<v1::Service>> =
             services.iter().map(|value| Arc::new(piecework_codec::from_value(value.clone()).unwrap())).collect();
@@ -206,7 +208,7 @@ pub mod tests {
     }
 
     #[test]
-    fn services_find_their_endpoints() {
+    fn joins_services_with_slices() {
         let all = from_json(
             &[
                 service("web", json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80, "name": "http"}], "sessionAffinity": "ClientIP"})),
@@ -229,7 +231,7 @@ pub mod tests {
         assert_eq!(names, ["none", "out", "web"]);
         let web = &all[&("default".to_owned(), "web".to_owned())];
         assert_eq!(web.sticky_seconds, Some(10_800));
-        let seen: Vec<(String, bool)> = web.endpoints.iter().map(|endpoint| (endpoint.address.to_string(), endpoint.ready)).collect();
-        assert_eq!(seen, [("10.4.0.2".to_owned(), false), ("10.4.0.3".to_owned(), true)]);
+        let actual: Vec<(String, bool)> = web.endpoints.iter().map(|endpoint| (endpoint.address.to_string(), endpoint.ready)).collect();
+        assert_eq!(actual, [("10.4.0.2".to_owned(), false), ("10.4.0.3".to_owned(), true)]);
     }
 }

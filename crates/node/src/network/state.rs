@@ -1,7 +1,7 @@
-//! The network's running parts on this node: made once, when the first Pod or node port needs them.
+//! Runtime state of the node's network: DNS server, relays, routes and forwarding rules.
 //!
-//! In: the runtime, what is known of the cluster's network, Services and Pods as they change. Out: a network that Pods can be put into,
-//! with names, Services and ports of the machine. Never: a second set of listeners; two changes of the rules at a time.
+//! The network is initialized once, when a Pod or node port first needs it. Rule updates are
+//! serialized.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::pod::has_ended;
+use piecework_api::pod::has_terminated;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use piecework_client::informer::Cache;
-use piecework_runtime::forwarding::{AddressRange, Delivery, Forwarding, PodNetwork, PodRoute, Protocol, Virtual};
+use piecework_runtime::forwarding::{AddressRange, ServiceBackends, Forwarding, PodNetwork, PodRoute, Protocol, ServiceAddress};
 use piecework_runtime::{Error, Runtime, bridge_netns, listener};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, OnceCell, SetOnce, watch};
@@ -24,7 +24,7 @@ use super::dns;
 use super::dns::zone::Zone;
 use super::plan::{self, LoopbackPort};
 use super::service_links::{self, Link};
-use super::services::{Reach, Services};
+use super::services::{ServiceKind, Services};
 use super::{API_SERVICE_PORT, ClusterNetwork, DOMAIN, host_pods, relay};
 use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
 
@@ -33,37 +33,37 @@ pub struct Network {
     pub(super) runtime: Arc<dyn Runtime>,
     /// This node's name.
     pub(super) node: String,
-    /// `None`: Pods are told nothing of the cluster (simulations).
+    /// `None` disables cluster networking (simulations).
     pub cluster: Option<ClusterNetwork>,
     pub(super) pods: Cache<Pod>,
-    /// As the API said last.
+    /// The latest Services from the API.
     pub(super) services: watch::Sender<Arc<Services>>,
-    /// The way to Pods on other machines. None: not known yet, or this node is alone.
-    pub(super) elsewhere: watch::Sender<Option<Vec<PodRoute>>>,
-    /// Set when that was known for the first time.
-    pub(super) knows_elsewhere: SetOnce<()>,
-    /// Whether `keep_routes` has made any.
+    /// Routes to Pods on other nodes. `None` until they are known, or if the node has no peers.
+    pub(super) routes: watch::Sender<Option<Vec<PodRoute>>>,
+    /// Set once `routes` has its initial value.
+    pub(super) routes_synced: SetOnce<()>,
+    /// `true` if `sync_routes` has installed any routes.
     has_routes: AtomicBool,
-    /// Those that were told to have none, so that it is told once.
+    /// Routes that failed to install, kept so that each failure is logged once.
     unreachable: Mutex<Vec<(PodRoute, String)>>,
-    /// Set when `services` is complete for the first time.
-    pub(super) known: SetOnce<()>,
-    ready: OnceCell<Option<Ready>>,
-    /// Asks for `apply`.
+    /// Set once `services` has its initial value.
+    pub(super) services_synced: SetOnce<()>,
+    ready: OnceCell<Option<ActiveNetwork>>,
+    /// Notified to trigger `apply`.
     pub(super) changed: Arc<Notify>,
-    /// End with the agent.
+    /// Background tasks, aborted on drop.
     tasks: Mutex<JoinSet<()>>,
-    /// Listeners on the machine's loopback. The lock also keeps changes of the rules apart.
+    /// Relays on the host's loopback. The lock also serializes rule updates.
     relays: tokio::sync::Mutex<BTreeMap<LoopbackPort, AbortHandle>>,
 }
 
-struct Ready {
+struct ActiveNetwork {
     pods: PodNetwork,
-    /// The API server, as packets of Pods reach it.
+    /// The API server's address as reachable from Pods.
     api: SocketAddrV4,
     dns: ClusterDns,
-    /// Where port 53 is somebody else's.
-    dns_detours: Vec<(Virtual, SocketAddrV4)>,
+    /// Redirects to the DNS server, used when another process has port 53.
+    dns_redirects: Vec<(ServiceAddress, SocketAddrV4)>,
 }
 
 impl Network {
@@ -74,11 +74,11 @@ impl Network {
             cluster,
             pods,
             services: watch::Sender::default(),
-            elsewhere: watch::Sender::default(),
-            knows_elsewhere: SetOnce::new(),
+            routes: watch::Sender::default(),
+            routes_synced: SetOnce::new(),
             has_routes: AtomicBool::new(false),
             unreachable: Mutex::default(),
-            known: SetOnce::new(),
+            services_synced: SetOnce::new(),
             ready: OnceCell::new(),
             changed,
             tasks: Mutex::default(),
@@ -86,28 +86,31 @@ impl Network {
         }
     }
 
-    /// Returns when Pods can be put into the network, with the server that has names for them.
+    /// Initializes the Pod network if necessary and returns the DNS settings for Pods.
     ///
     /// # Errors
-    /// One line that says what is missing; the next call tries again.
-    pub async fn ready(&self) -> Result<Option<ClusterDns>, String> {
+    ///
+    /// Fails if Services have not synced in time or network setup fails. The next call retries.
+    pub async fn ensure_ready(&self) -> Result<Option<ClusterDns>, String> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
-        let was_made = self.ready.initialized();
-        // Side by side: within `make` each would wait its time after the other.
-        self.services_known().await?;
-        let ready = self.ready.get_or_try_init(|| self.make(cluster)).await?;
-        // What has changed while it was made, `apply` has passed over.
-        if !was_made {
+        let was_initialized = self.ready.initialized();
+        // Wait outside `initialize`, so that concurrent callers time out together instead of in
+        // sequence.
+        self.wait_for_services().await?;
+        let ready = self.ready.get_or_try_init(|| self.initialize(cluster)).await?;
+        // `apply` skipped any changes that happened during initialization.
+        if !was_initialized {
             self.changed.notify_one();
         }
         Ok(ready.as_ref().map(|ready| ready.dns.clone()))
     }
 
-    /// The same for Pods that run already, and miss their Services: nobody else would try again.
-    pub async fn insist(&self) {
+    /// Retries [`Self::ensure_ready`] until it succeeds. Needed for Pods that are already running,
+    /// since no start would trigger a retry.
+    pub async fn retry_until_ready(&self) {
         let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
-        while let Err(error) = self.ready().await {
-            tracing::warn!(error, "Pods that run do not reach Services yet; trying again");
+        while let Err(error) = self.ensure_ready().await {
+            tracing::warn!(error, "failed to set up Services for running Pods; retrying");
             tokio::time::sleep(backoff.fail()).await;
         }
     }
@@ -116,7 +119,7 @@ impl Network {
     pub(crate) fn check_synced(&self) -> Option<String> {
         let missing = if self.pods.synced().now_or_never().is_none() {
             "its Pods"
-        } else if self.cluster.is_some() && !self.known.initialized() {
+        } else if self.cluster.is_some() && !self.services_synced.initialized() {
             "Services and EndpointSlices"
         } else {
             return None;
@@ -124,7 +127,7 @@ impl Network {
         Some(format!("Pods cannot start: the agent has not been able to list {missing}; see its log"))
     }
 
-    /// Where Pods are, once something here relies on it.
+    /// Returns the Pod CIDR once the network is initialized.
     pub(super) fn range(&self) -> Option<AddressRange> {
         self.ready.get()?.as_ref().map(|ready| ready.pods.range)
     }
@@ -138,7 +141,7 @@ impl Network {
     /// logged: such a Pod must also run where there can be no Pod network.
     pub async fn prepare_host_network(&self) {
         if self.cluster.is_some()
-            && self.services_known().await.is_ok()
+            && self.wait_for_services().await.is_ok()
             && !self.services_from_host().is_empty()
             && let Err(error) = self.apply().await
         {
@@ -149,129 +152,138 @@ impl Network {
     /// The Service ports to translate for the host. The rules affect all of its processes, so they
     /// exist only while a `hostNetwork` Pod does, and never for the API server's address, which
     /// every other cluster on this host uses too.
-    fn services_from_host(&self) -> BTreeSet<Virtual> {
+    fn services_from_host(&self) -> BTreeSet<ServiceAddress> {
         let mut all = BTreeSet::new();
-        let is_needed = self.pods.list().iter().any(|pod| host_pods::uses_host_network(pod) && !has_ended(pod));
+        let is_needed = self.pods.list().iter().any(|pod| host_pods::uses_host_network(pod) && !has_terminated(pod));
         let Some(cluster) = self.cluster.as_ref().filter(|_| is_needed) else { return all };
         for service in self.services.borrow().values() {
-            if let Reach::Address(address) = service.reach
+            if let ServiceKind::ClusterIp(address) = service.kind
                 && address != cluster.api_service()
             {
-                all.extend(service.ports.iter().map(|port| Virtual { address, protocol: port.protocol, port: port.port }));
+                all.extend(service.ports.iter().map(|port| ServiceAddress { address, protocol: port.protocol, port: port.port }));
             }
         }
         all
     }
 
-    /// Services that a container of a Pod in this namespace is told of.
+    /// Returns the service links for a Pod in `namespace`: the API server and, if `all` is set, the
+    /// namespace's Services.
+    ///
+    /// # Errors
+    ///
+    /// Fails if Services are needed and have not synced in time.
     pub async fn links(&self, namespace: &str, host_network: bool, all: bool) -> Result<Vec<Link>, String> {
         let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
-        let mut found = vec![service_links::api(cluster, host_network)];
+        let mut links = vec![service_links::api(cluster, host_network)];
         if all {
-            self.services_known().await?;
-            found.extend(service_links::of_namespace(&self.services.borrow(), namespace));
+            self.wait_for_services().await?;
+            links.extend(service_links::for_namespace(&self.services.borrow(), namespace));
         }
-        Ok(found)
+        Ok(links)
     }
 
-    /// Not for ever: nothing cuts a start off, so neither its Pod nor the agent could end.
-    async fn services_known(&self) -> Result<(), String> {
-        tokio::time::timeout(SERVICES_WAIT, self.known.wait()).await.map(drop).map_err(|_| "Services could not be listed yet".to_owned())
+    /// Waits for the initial Service list. Starts are not interruptible, so without a timeout
+    /// neither the Pod nor the agent could stop.
+    async fn wait_for_services(&self) -> Result<(), String> {
+        tokio::time::timeout(SERVICES_WAIT, self.services_synced.wait()).await.map(drop).map_err(|_| "timed out waiting for the initial Service list".to_owned())
     }
 
-    async fn make(&self, cluster: &ClusterNetwork) -> Result<Option<Ready>, String> {
+    async fn initialize(&self, cluster: &ClusterNetwork) -> Result<Option<ActiveNetwork>, String> {
         let Some(pods) = self.runtime.pod_network(cluster.service_range).await.map_err(|error| error.to_string())? else {
             return Ok(None);
         };
-        // The rules of an earlier agent still deliver to ports of the machine and to other machines: the first ones here must, too.
-        let _ = tokio::time::timeout(FIRST_RULES_WAIT, futures::future::join(self.pods.synced(), self.knows_elsewhere.wait())).await;
-        let (api, to_api) = api_for_pods(cluster, pods)?;
-        let bound = dns::bind(pods.gateway).await.map_err(|error| format!("serve names on {}: {error}", pods.gateway))?;
-        let ready = Ready { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_detours: bound.detours() };
-        if !ready.dns_detours.is_empty() {
-            tracing::warn!("port 53 of {} is somebody else's: the packet filter leads Pods to the names of Services", pods.gateway);
+        // The previous agent's rules still serve host ports and other nodes. Wait for the data
+        // needed to preserve them.
+        let _ = tokio::time::timeout(FIRST_RULES_WAIT, futures::future::join(self.pods.synced(), self.routes_synced.wait())).await;
+        let (api, api_relay) = api_for_pods(cluster, pods)?;
+        let sockets = dns::bind(pods.gateway).await.map_err(|error| format!("failed to start the DNS server on {}: {error}", pods.gateway))?;
+        let ready = ActiveNetwork { pods, api, dns: ClusterDns { domain: DOMAIN.into(), server: pods.gateway }, dns_redirects: sockets.redirects() };
+        if !ready.dns_redirects.is_empty() {
+            tracing::warn!("port 53 on {} is in use; redirecting Pod DNS queries with nftables", pods.gateway);
         }
         self.apply_to(cluster, &ready).await?;
-        // Only now is anything served: after a failure the next try must find the ports free.
-        if let Some(listener) = to_api {
+        // Spawn the servers last, so that a retry after a failure finds the ports free.
+        if let Some(listener) = api_relay {
             self.spawn(relay::run(listener, cluster.api_on_host(), pods.range));
         }
         let zone = Zone { domain: DOMAIN.into(), services: cluster.service_range, pods: pods.range, api: cluster.api_service() };
-        self.spawn(dns::Server::new(zone, self.services.subscribe()).run(bound));
+        self.spawn(dns::Server::new(zone, self.services.subscribe()).run(sockets));
         Ok(Some(ready))
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
-        // A panic while the lock was held leaves the set of tasks as it was.
+        // The task set stays valid even if the lock is poisoned.
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         while tasks.try_join_next().is_some() {}
         tasks.spawn(task)
     }
 
-    /// Brings the machine's rules to what Services and Pods say now. Only routes before the first Pod or node port needs more.
+    /// Updates the host's rules from the current Services and Pods. Until the network is
+    /// initialized, only routes are updated.
     pub(super) async fn apply(&self) -> Result<(), String> {
-        // Every machine has these, also one without Pods.
+        // Node ports must work on every node, even one without Pods.
         let has_node_ports = self.services.borrow().values().flat_map(|service| &service.ports).any(|port| port.node_port.is_some());
         if has_node_ports || !self.services_from_host().is_empty() {
-            self.ready().await?;
+            self.ensure_ready().await?;
         }
         match (&self.cluster, self.ready.get()) {
             (Some(cluster), Some(Some(ready))) => self.apply_to(cluster, ready).await,
-            // Pods in the machine's own network need nothing else.
-            _ => self.keep_routes().await.map_err(|error| error.to_string()),
+            // `hostNetwork` Pods need only routes.
+            _ => self.sync_routes().await.map_err(|error| error.to_string()),
         }
     }
 
-    /// Brings back what somebody has taken away: a firewall its rules, a link that went down its routes.
+    /// Restores rules flushed by a firewall and routes lost when a link went down.
     pub(super) async fn restore(&self) -> Result<(), Error> {
-        self.keep_routes().await?;
+        self.sync_routes().await?;
         self.runtime.restore_forwarding().await
     }
 
-    async fn keep_routes(&self) -> Result<(), Error> {
-        let routes = self.elsewhere.borrow().clone();
-        // A node that is alone has none to lose, and leaves alone those of another cluster's node on this machine.
+    async fn sync_routes(&self) -> Result<(), Error> {
+        let routes = self.routes.borrow().clone();
+        // A node without peers has no routes to remove, and must not touch those of another
+        // cluster's agent on this host.
         if let Some(routes) = routes.filter(|routes| self.has_routes.swap(!routes.is_empty(), Ordering::Relaxed) || !routes.is_empty()) {
-            self.tell_unreachable(self.runtime.route(&routes).await?);
+            self.log_unreachable(self.runtime.route(&routes).await?);
         }
         Ok(())
     }
 
-    async fn apply_to(&self, cluster: &ClusterNetwork, ready: &Ready) -> Result<(), String> {
+    async fn apply_to(&self, cluster: &ClusterNetwork, ready: &ActiveNetwork) -> Result<(), String> {
         let mut relays = self.relays.lock().await;
-        let mut forwarding = Forwarding { virtual_range: Some(cluster.service_range), ..Forwarding::default() };
-        plan::services(&self.services.borrow(), &mut forwarding);
+        let mut forwarding = Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
+        plan::add_services(&self.services.borrow(), &mut forwarding);
         forwarding.from_host = self.services_from_host();
-        // Whatever the object says: only the agent knows how its Pods reach the API server.
-        let service = Virtual { address: cluster.api_service(), protocol: Protocol::Tcp, port: API_SERVICE_PORT };
-        forwarding.services.insert(service, Delivery { endpoints: vec![ready.api], sticky_seconds: None });
-        forwarding.only_here.remove(&service);
-        for (asked, served) in &ready.dns_detours {
-            forwarding.services.insert(*asked, Delivery { endpoints: vec![*served], sticky_seconds: None });
+        // Override the Service object: only the agent knows how its Pods reach the API server.
+        let service = ServiceAddress { address: cluster.api_service(), protocol: Protocol::Tcp, port: API_SERVICE_PORT };
+        forwarding.services.insert(service, ServiceBackends { endpoints: vec![ready.api], affinity_seconds: None });
+        forwarding.local_traffic.remove(&service);
+        for (frontend, backend) in &ready.dns_redirects {
+            forwarding.services.insert(*frontend, ServiceBackends { endpoints: vec![*backend], affinity_seconds: None });
         }
-        let mut on_loopback = plan::host_ports(&self.pods.list(), &mut forwarding);
+        let mut on_loopback = plan::add_host_ports(&self.pods.list(), &mut forwarding);
         on_loopback.extend(plan::node_ports_on_loopback(&forwarding, ready.pods.gateway));
-        let routes = self.elsewhere.borrow().clone();
-        // Routes are the machine's: `piecework run` must not take those of a node that runs beside it.
+        let routes = self.routes.borrow().clone();
+        // Routes are host-wide: `piecework run` must not remove those of an agent on the same host.
         if let Some(routes) = routes {
             forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
-            self.tell_unreachable(self.runtime.route(&routes).await.map_err(|error| error.to_string())?);
+            self.log_unreachable(self.runtime.route(&routes).await.map_err(|error| error.to_string())?);
         }
         match self.runtime.forward(&forwarding).await {
-            // Pods that need no Service run all the same.
-            Err(Error::Unsupported(why)) => tracing::warn!("Services do not work: {why}"),
+            // Pods that do not use Services can still run.
+            Err(Error::Unsupported(reason)) => tracing::warn!("Services are unavailable: {reason}"),
             result => result.map_err(|error| error.to_string())?,
         }
         relays.retain(|port, relay| {
-            let wanted = on_loopback.contains(port);
-            if !wanted {
+            let keep = on_loopback.contains(port);
+            if !keep {
                 relay.abort();
             }
-            wanted
+            keep
         });
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
-                // At once where it can be: the Pod may be about to use it.
+                // Bind immediately if possible, since the Pod may be about to use the port.
                 let (first, pods) = (listener::bind(port.0), ready.pods.range);
                 vacant.insert(self.spawn(async move { relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await }));
             }
@@ -279,45 +291,46 @@ impl Network {
         Ok(())
     }
 
-    fn tell_unreachable(&self, now: Vec<(PodRoute, String)>) {
-        let mut told = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
-        for (route, why) in now.iter().filter(|one| !told.contains(one)) {
+    fn log_unreachable(&self, current: Vec<(PodRoute, String)>) {
+        let mut logged = self.unreachable.lock().unwrap_or_else(PoisonError::into_inner);
+        for (route, reason) in current.iter().filter(|entry| !logged.contains(entry)) {
             tracing::warn!(
-                "no route to the Pods of {} in {}: {why} (machines must be in one network, or have such a route)",
+                "no route to the Pods of {} in {}: {reason} (put the nodes on the same subnet or add the route manually)",
                 route.gateway,
                 route.pods
             );
         }
-        *told = now;
+        *logged = current;
     }
 }
 
-/// `first`: what the first try gave. The relay to an earlier Pod may still have the port, or another program for a while.
+/// Retries binding `address`, starting from the result `first`. A previous Pod's relay or another
+/// process may hold the port temporarily.
 async fn listen_when_free(address: SocketAddrV4, first: std::io::Result<TcpListener>) -> TcpListener {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
-    let (mut tried, mut failures) = (first, 0_u64);
+    let (mut result, mut failures) = (first, 0_u64);
     loop {
-        match tried {
+        match result {
             Ok(listener) => return listener,
-            Err(error) if failures == 1 => tracing::warn!("port {} does not work on this machine's loopback yet: {error}", address.port()),
+            Err(error) if failures == 1 => tracing::warn!("failed to listen on loopback port {}; retrying: {error}", address.port()),
             Err(_) => {}
         }
         failures += 1;
         tokio::time::sleep(backoff.fail()).await;
-        tried = listener::bind(address);
+        result = listener::bind(address);
     }
 }
 
-/// Where packets of Pods to the API server end. One on this machine's loopback, or with an IPv6 address, is out of their reach: then also
-/// the listener whose connections have to be passed on to it.
+/// Returns the address at which Pods reach the API server. A loopback or IPv6 server is not
+/// directly reachable, so in that case a relay listener is returned too.
 fn api_for_pods(cluster: &ClusterNetwork, pods: PodNetwork) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
     match cluster.api.ip() {
         IpAddr::V4(address) if address.is_unspecified() => Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None)),
         IpAddr::V4(address) if !address.is_loopback() => Ok((SocketAddrV4::new(address, cluster.api.port()), None)),
         _ => {
-            let failed = |error: std::io::Error| format!("listen on {}: {error}", pods.gateway);
-            let listener = bridge_netns::listen((pods.gateway, 0).into()).map_err(failed)?;
-            Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(failed)?.port()), Some(listener)))
+            let describe = |error: std::io::Error| format!("failed to listen on {}: {error}", pods.gateway);
+            let listener = bridge_netns::listen((pods.gateway, 0).into()).map_err(describe)?;
+            Ok((SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(describe)?.port()), Some(listener)))
         }
     }
 }
@@ -339,12 +352,12 @@ mod tests {
         tokio::spawn(informer.run());
         pods.synced().await;
         assert!(network.check_synced().unwrap().contains("EndpointSlices"));
-        network.known.set(()).unwrap();
+        network.services_synced.set(()).unwrap();
         assert_eq!(network.check_synced(), None);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_port_is_served_when_whoever_had_it_has_gone() {
+    async fn binds_port_once_it_is_released() {
         let earlier = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = SocketAddrV4::new([127, 0, 0, 1].into(), earlier.local_addr().unwrap().port());
         let first = TcpListener::bind(address).await;

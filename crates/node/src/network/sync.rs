@@ -1,7 +1,8 @@
-//! Follows Services, and brings the machine's rules after them.
+//! Watches Services, EndpointSlices and Nodes, and keeps the host's forwarding rules and routes in
+//! sync.
 //!
-//! In: watches on Services and EndpointSlices, word of Pods with ports of the machine. Out: the network's newest Services; its rules
-//! applied. Never: more than one change of the rules in `FORWARDING_INTERVAL`; a watch on a kind that the server does not have.
+//! Rules are updated at most once per `FORWARDING_INTERVAL`. Kinds that the server does not serve
+//! are not watched.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -12,7 +13,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use piecework_client::Api;
 use piecework_client::backoff::{Backoff, RetryLimits};
-use piecework_client::error_log::Told;
+use piecework_client::error_log::RecentErrors;
 use piecework_client::informer::{Cache, Informer};
 use piecework_runtime::Error;
 use tokio::sync::Notify;
@@ -23,13 +24,13 @@ use super::state::Network;
 use super::{health, host_pods, routes};
 use crate::limits::{FORWARDING_CHECK_INTERVAL, FORWARDING_INTERVAL, FORWARDING_RETRY_CAP, NODE_RETRY_CAP};
 
-/// Tells `run` that a Pod with a host port or the host's network changed.
+/// Returns a `Notify` that fires when a Pod with a host port or `hostNetwork` changes.
 pub fn watch_host_ports(informer: &mut Informer<Pod>) -> Arc<Notify> {
     let changed = Arc::new(Notify::new());
-    let told = Arc::clone(&changed);
+    let notify = Arc::clone(&changed);
     informer.add_handler(move |delta| {
         if has_host_port(delta.object()) || host_pods::uses_host_network(delta.object()) {
-            told.notify_one();
+            notify.notify_one();
         }
     });
     changed
@@ -41,58 +42,58 @@ fn has_host_port(pod: &Pod) -> bool {
     containers.any(|container| container.ports.iter().flatten().any(|port| port.host_port.is_some_and(|number| number != 0)))
 }
 
-/// This machine among others.
-pub struct Own {
+/// This node's identity in a multi-node cluster.
+pub struct LocalNode {
     pub name: String,
     pub address: IpAddr,
 }
 
-/// Runs for ever. `own`: where there are other machines.
-pub async fn run(network: &Network, client: kube::Client, own: Option<Own>) -> Infallible {
+/// Runs the sync loops. `local` is `None` if the node cannot have peers.
+pub async fn run(network: &Network, client: kube::Client, local: Option<LocalNode>) -> Infallible {
     let changed = Arc::clone(&network.changed);
-    let others = follow_nodes(network, client.clone(), Arc::clone(&changed), own);
+    let node_sync = sync_nodes(network, client.clone(), Arc::clone(&changed), local);
     tokio::select! {
         biased;
-        never = others => never,
+        never = node_sync => never,
         never = health::run(network.services.subscribe()) => never,
-        never = follow_services(network, client, changed) => never,
+        never = sync_services(network, client, changed) => never,
     }
 }
 
-/// Keeps the routes to other machines' Pods.
-async fn follow_nodes(network: &Network, client: kube::Client, changed: Arc<Notify>, own: Option<Own>) -> Infallible {
-    let Some(own) = own else {
-        let _ = network.knows_elsewhere.set(());
+/// Maintains the routes to Pods on other nodes.
+async fn sync_nodes(network: &Network, client: kube::Client, changed: Arc<Notify>, local: Option<LocalNode>) -> Infallible {
+    let Some(local) = local else {
+        let _ = network.routes_synced.set(());
         return std::future::pending().await;
     };
     let (mut nodes, all) = Informer::new(Api::<Node>::all(client.clone()), ListParams::default());
-    let moved = Arc::new(Notify::new());
-    let told = Arc::clone(&moved);
-    // Heartbeats change no route: what follows from the Nodes is compared, not they.
-    nodes.add_handler(move |_| told.notify_one());
+    let nodes_changed = Arc::new(Notify::new());
+    let notify = Arc::clone(&nodes_changed);
+    // Heartbeats also trigger this, so the loop compares the computed routes.
+    nodes.add_handler(move |_| notify.notify_one());
     let publishing = async {
         all.synced().await;
-        let told = Told::default();
+        let error_log = RecentErrors::default();
         loop {
             let nodes = all.list();
-            let routes = routes::routes(&nodes, &own.name, own.address, network.cluster.as_ref());
-            let differs = network.elsewhere.send_if_modified(|known| {
-                let differs = known.as_ref() != Some(&routes);
-                *known = Some(routes);
+            let routes = routes::compute(&nodes, &local.name, local.address, network.cluster.as_ref());
+            let differs = network.routes.send_if_modified(|current| {
+                let differs = current.as_ref() != Some(&routes);
+                *current = Some(routes);
                 differs
             });
             if differs {
-                let _ = network.knows_elsewhere.set(());
+                let _ = network.routes_synced.set(());
                 changed.notify_one();
             }
-            if let Err(why) = settle_again(network, &client, &nodes, &own.name).await {
-                if told.is_news(&why) {
-                    tracing::warn!("other machines do not reach the Pods here: {why}");
+            if let Err(error) = restore_pod_cidr(network, &client, &nodes, &local.name).await {
+                if error_log.insert(&error) {
+                    tracing::warn!("Pods on this node are unreachable from other nodes: {error}");
                 }
-                // Also without a word of any Node.
-                let _ = tokio::time::timeout(NODE_RETRY_CAP, moved.notified()).await;
+                // Retry even if no Node changes.
+                let _ = tokio::time::timeout(NODE_RETRY_CAP, nodes_changed.notified()).await;
             } else {
-                moved.notified().await;
+                nodes_changed.notified().await;
             }
         }
     };
@@ -103,36 +104,36 @@ async fn follow_nodes(network: &Network, client: kube::Client, changed: Arc<Noti
     }
 }
 
-/// A Node that was deleted, and is announced anew, says nothing of the network that its Pods have.
-async fn settle_again(network: &Network, client: &kube::Client, nodes: &[Arc<Node>], own: &str) -> Result<(), String> {
-    let node = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own) && routes::announced(node).is_none());
+/// Restores `spec.podCIDR` on a Node that was deleted and registered again.
+async fn restore_pod_cidr(network: &Network, client: &kube::Client, nodes: &[Arc<Node>], node_name: &str) -> Result<(), String> {
+    let node = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(node_name) && routes::pod_cidr(node).is_none());
     match (node, &network.cluster, network.range()) {
-        // Whatever runs here relies on it.
-        (Some(_), Some(cluster), Some(range)) => routes::announce(client, &*network.runtime, cluster, own, range).await,
-        (Some(node), Some(cluster), None) => routes::settle(client, &*network.runtime, cluster, node).await,
+        // Keep the CIDR that running Pods use.
+        (Some(_), Some(cluster), Some(range)) => routes::publish_pod_cidr(client, &*network.runtime, cluster, node_name, range).await,
+        (Some(node), Some(cluster), None) => routes::assign_pod_cidr(client, &*network.runtime, cluster, node).await,
         _ => Ok(()),
     }
 }
 
-async fn follow_services(network: &Network, client: kube::Client, changed: Arc<Notify>) -> Infallible {
+async fn sync_services(network: &Network, client: kube::Client, changed: Arc<Notify>) -> Infallible {
     if network.cluster.is_none() {
         return std::future::pending().await;
     }
-    if !served(&client).await {
-        // Set by an earlier run of the same network.
-        let _ = network.known.set(());
+    if !supports_services(&client).await {
+        // May already be set by an earlier run.
+        let _ = network.services_synced.set(());
         return apply_changes(network, &changed, || {}).await;
     }
     let (mut services, all_services) = Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
     let (mut slices, all_slices) = Informer::new(Api::<EndpointSlice>::all(client), ListParams::default());
-    let told = Arc::clone(&changed);
-    services.add_handler(move |_| told.notify_one());
-    let told = Arc::clone(&changed);
-    slices.add_handler(move |_| told.notify_one());
+    let notify = Arc::clone(&changed);
+    services.add_handler(move |_| notify.notify_one());
+    let notify = Arc::clone(&changed);
+    slices.add_handler(move |_| notify.notify_one());
     let applying = async {
         tokio::join!(all_services.synced(), all_slices.synced());
         publish(network, &all_services, &all_slices);
-        let _ = network.known.set(());
+        let _ = network.services_synced.set(());
         apply_changes(network, &changed, || publish(network, &all_services, &all_slices)).await
     };
     tokio::select! {
@@ -149,10 +150,10 @@ fn publish(network: &Network, services: &Cache<Service>, slices: &Cache<Endpoint
         slices.extend(host_pods::build_slices(&services, &network.pods.list(), gateway));
     }
     let all = join(&services, &slices, &network.node);
-    network.services.send_if_modified(|known| {
-        let differs = **known != all;
+    network.services.send_if_modified(|current| {
+        let differs = **current != all;
         if differs {
-            *known = Arc::new(all);
+            *current = Arc::new(all);
         }
         differs
     });
@@ -166,9 +167,9 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
         tokio::select! {
             biased;
             _ = checks.tick() => {
-                // A machine without `nft` was told of when the rules were to be made.
+                // A missing `nft` was already reported when the rules were first applied.
                 if let Err(error @ (Error::Failed(_) | Error::Io { .. })) = network.restore().await {
-                    tracing::warn!(%error, "rules and routes of the Pod network could not be made anew");
+                    tracing::warn!(%error, "failed to restore Pod network rules and routes");
                 }
                 continue;
             }
@@ -181,7 +182,7 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
             }
             Err(error) => {
                 let pause = backoff.fail();
-                tracing::warn!(error, ?pause, "Services were not brought up to date");
+                tracing::warn!(error, ?pause, "failed to sync Service rules");
                 changed.notify_one();
                 pause
             }
@@ -190,8 +191,8 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
     }
 }
 
-/// Whether the server has Services at all. One that does not answer is taken to have them.
-async fn served(client: &kube::Client) -> bool {
+/// Returns `true` if the server serves Services and EndpointSlices, or if discovery fails.
+async fn supports_services(client: &kube::Client) -> bool {
     let services = client.list_core_api_resources("v1").await.map(|list| list.resources.iter().any(|resource| resource.name == "services"));
     let slices = client.list_api_group_resources("discovery.k8s.io/v1").await;
     let slices = match slices {

@@ -1,6 +1,5 @@
-//! The node's Lease: the cheap sign of life (spec/jobs.md 9.7).
-//!
-//! In: the node's name and uid, the time. Out: a Lease created or renewed. Never: a look at who holds it (`name::wait` has done that).
+//! Renews the node's heartbeat Lease (spec/jobs.md 9.7). Ownership is checked beforehand by
+//! `name_claim::wait`.
 
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -13,7 +12,11 @@ use serde_json::json;
 
 use crate::registration::COMPONENT;
 
-/// Renews; creates it first if it isn't there. `name` and `uid` are the Node's.
+/// Renews the Lease, creating it if needed. `name` and `uid` identify the Node.
+///
+/// # Errors
+///
+/// Returns the API error if the patch or create request fails.
 pub async fn renew(client: &kube::Client, name: &str, uid: &str, seconds: i32, now: Timestamp) -> Result<(), kube::Error> {
     let api: Api<Lease> = Api::namespaced(client.clone(), NAMESPACE);
     let renewed = Patch::Merge(json!({"spec": {
@@ -26,7 +29,7 @@ pub async fn renew(client: &kube::Client, name: &str, uid: &str, seconds: i32, n
     }
 }
 
-/// Owned by the Node, so that it goes with it.
+/// Builds a Lease owned by the Node, so that it is garbage collected with it.
 fn new_lease(name: &str, uid: &str, seconds: i32, now: Timestamp) -> Lease {
     let owner =
         OwnerReference { api_version: "v1".into(), kind: "Node".into(), name: name.into(), uid: uid.into(), ..OwnerReference::default() };

@@ -1,6 +1,4 @@
-//! The Node object of this machine (spec/api.md 9).
-//!
-//! In: facts, name, port, the conditions that stand in the API. Out: documents to create and to patch. Never: a request.
+//! Builds the Node object and its patches (spec/api.md 9).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,103 +11,103 @@ use piecework_api::version::GIT_VERSION;
 use piecework_images::Image;
 use serde_json::{Value, json};
 
-use crate::host::info::Facts;
-use crate::limits::{TOLD_IMAGE_NAMES, TOLD_IMAGES};
+use crate::host::info::HostInfo;
+use crate::limits::{MAX_REPORTED_IMAGE_NAMES, MAX_REPORTED_IMAGES};
 use crate::pressure::{signal::Pressure, state::Pressures};
 
-/// What the agent announces.
+/// The static information that the agent publishes on its Node.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Announcement {
+pub struct NodeInfo {
     pub name: String,
-    pub facts: Facts,
+    pub host: HostInfo,
     pub max_pods: u32,
     /// Port of the logs server.
     pub port: u16,
     /// `name://version` of the runtime.
     pub runtime: String,
-    /// Where the logs server listens, and other machines find Pods.
+    /// Address of the logs server, and the gateway through which other nodes reach local Pods.
     pub address: IpAddr,
-    /// Labels beside those that every node has.
+    /// Labels in addition to the standard ones.
     pub labels: BTreeMap<String, String>,
-    /// Of a new Node; later ones are the administrator's.
+    /// Applied only when the Node is created.
     pub taints: Vec<Taint>,
-    /// See `name::identity`.
+    /// See `name_claim::identity`.
     pub identity: String,
 }
 
-/// Whose the Node is, among agents that were given the same name.
-const IDENTITY: &str = "piecework.dev/agent";
+/// Annotation that identifies which agent owns the Node.
+const IDENTITY_ANNOTATION: &str = "piecework.dev/agent";
 
-/// Conditions in upstream's order, each as it is told: type, status, reason, message.
-fn told<'a>(obstacle: Option<&'a str>, pressures: &Pressures) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
-    let pressed = |pressure| pressures.contains(&pressure);
+/// Returns (type, status, reason, message) for each condition, in upstream's order.
+fn condition_values<'a>(not_ready_reason: Option<&'a str>, pressures: &Pressures) -> [(&'static str, &'static str, &'static str, &'a str); 4] {
+    let is_under = |pressure| pressures.contains(&pressure);
     [
-        match pressed(Pressure::Memory) {
+        match is_under(Pressure::Memory) {
             true => ("MemoryPressure", "True", "KubeletHasInsufficientMemory", "kubelet has insufficient memory available"),
             false => ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
         },
-        match pressed(Pressure::Disk) {
+        match is_under(Pressure::Disk) {
             true => ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure"),
             false => ("DiskPressure", "False", "KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
         },
-        match pressed(Pressure::Pid) {
+        match is_under(Pressure::Pid) {
             true => ("PIDPressure", "True", "KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
             false => ("PIDPressure", "False", "KubeletHasSufficientPID", "kubelet has sufficient PID available"),
         },
-        match obstacle {
+        match not_ready_reason {
             None => ("Ready", "True", "KubeletReady", "kubelet is posting ready status"),
-            Some(why) => ("Ready", "False", "KubeletNotReady", why),
+            Some(message) => ("Ready", "False", "KubeletNotReady", message),
         },
     ]
 }
 
-impl Announcement {
-    /// To create, when there is no such Node.
+impl NodeInfo {
+    /// Builds the Node to create.
     pub fn node(&self) -> Value {
         json!({"apiVersion": "v1", "kind": "Node", "metadata": self.metadata(), "spec": {"taints": self.taints}})
     }
 
-    /// To patch into an existing Node; labels and taints of others stay.
+    /// Builds a metadata patch for an existing Node, preserving other labels and all taints.
     pub fn metadata_patch(&self) -> Value {
         json!({"metadata": self.metadata()})
     }
 
-    /// Whether another agent has announced itself under this name.
-    pub fn is_anothers(&self, node: &Node) -> bool {
-        let told = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(IDENTITY));
-        !self.identity.is_empty() && told.is_some_and(|told| *told != self.identity)
+    /// Returns `true` if another agent has registered `node`.
+    pub fn is_owned_by_other(&self, node: &Node) -> bool {
+        let owner = node.metadata.annotations.as_ref().and_then(|annotations| annotations.get(IDENTITY_ANNOTATION));
+        !self.identity.is_empty() && owner.is_some_and(|owner| *owner != self.identity)
     }
 
     fn metadata(&self) -> Value {
         let mut metadata = json!({"name": self.name, "labels": self.labels()});
         if !self.identity.is_empty() {
-            metadata["annotations"] = json!({IDENTITY: self.identity});
+            metadata["annotations"] = json!({IDENTITY_ANNOTATION: self.identity});
         }
         metadata
     }
 
     fn labels(&self) -> Value {
         let mut labels = json!(self.labels);
-        let own = json!({
+        let standard = json!({
             "kubernetes.io/hostname": self.name,
             "kubernetes.io/os": "linux",
-            "kubernetes.io/arch": self.facts.architecture,
+            "kubernetes.io/arch": self.host.architecture,
             "beta.kubernetes.io/os": "linux",
-            "beta.kubernetes.io/arch": self.facts.architecture,
+            "beta.kubernetes.io/arch": self.host.architecture,
         });
-        if let (Some(labels), Some(own)) = (labels.as_object_mut(), own.as_object()) {
-            labels.extend(own.clone());
+        if let (Some(labels), Some(standard)) = (labels.as_object_mut(), standard.as_object()) {
+            labels.extend(standard.clone());
         }
         labels
     }
 
-    /// The strategic patch for `nodes/status`. `obstacle`: why the node is not ready.
-    pub fn status_patch(&self, current: &Node, obstacle: Option<&str>, pressures: &Pressures, now: Timestamp) -> Value {
+    /// Builds the strategic merge patch for `nodes/status`.
+    pub fn status_patch(&self, current: &Node, not_ready_reason: Option<&str>, pressures: &Pressures, now: Timestamp) -> Value {
         let resources = json!({
-            "cpu": self.facts.cpus.to_string(),
-            "memory": format!("{}Ki", self.facts.memory_bytes / 1024),
+            "cpu": self.host.cpus.to_string(),
+            "memory": format!("{}Ki", self.host.memory_bytes / 1024),
             "pods": self.max_pods.to_string(),
-            "ephemeral-storage": format!("{}Ki", self.facts.storage_bytes / 1024),
+            "ephemeral-storage": format!("{}Ki", self.host.storage_bytes / 1024),
         });
         let mut allocatable = resources.clone();
         for (name, amount) in extended_changes(current) {
@@ -121,28 +119,29 @@ impl Announcement {
             "addresses": [{"type": "InternalIP", "address": self.address}, {"type": "Hostname", "address": self.name}],
             "daemonEndpoints": {"kubeletEndpoint": {"Port": self.port}},
             "nodeInfo": {
-                "architecture": self.facts.architecture,
-                "bootID": self.facts.boot_id,
+                "architecture": self.host.architecture,
+                "bootID": self.host.boot_id,
                 "containerRuntimeVersion": self.runtime,
-                "kernelVersion": self.facts.kernel,
+                "kernelVersion": self.host.kernel,
                 "kubeProxyVersion": "",
                 "kubeletVersion": GIT_VERSION,
-                "machineID": self.facts.machine_id,
+                "machineID": self.host.machine_id,
                 "operatingSystem": "linux",
-                "osImage": self.facts.os_image,
-                "systemUUID": self.facts.system_uuid,
+                "osImage": self.host.os_image,
+                "systemUUID": self.host.system_uuid,
             },
-            "conditions": conditions(current, obstacle, pressures, now),
+            "conditions": conditions(current, not_ready_reason, pressures, now),
         }})
     }
 }
 
-/// Whether somebody wrote resources into the capacity, or took them out, that the scheduler does not count yet.
+/// Returns `true` if the extended resources in `capacity` and `allocatable` differ.
 pub fn has_new_resources(node: &Node) -> bool {
     !extended_changes(node).is_empty()
 }
 
-/// What to write to `allocatable` so that it has the extended resources (`example.com/gpu`) of `capacity`, which others write there.
+/// Returns the changes that copy extended resources (`example.com/gpu`) from `capacity`, where
+/// other clients write them, to `allocatable`.
 fn extended_changes(node: &Node) -> BTreeMap<String, Value> {
     let status = node.status.as_ref();
     let extended = |amounts: Option<&BTreeMap<String, Quantity>>| -> BTreeMap<String, Quantity> {
@@ -151,25 +150,25 @@ fn extended_changes(node: &Node) -> BTreeMap<String, Value> {
     };
     let capacity = extended(status.and_then(|status| status.capacity.as_ref()));
     let allocatable = extended(status.and_then(|status| status.allocatable.as_ref()));
-    let gone = allocatable.keys().filter(|name| !capacity.contains_key(*name)).map(|name| (name.clone(), Value::Null));
+    let removed = allocatable.keys().filter(|name| !capacity.contains_key(*name)).map(|name| (name.clone(), Value::Null));
     let new = capacity.iter().filter(|(name, amount)| allocatable.get(*name) != Some(*amount));
-    gone.chain(new.map(|(name, amount)| (name.clone(), json!(amount)))).collect()
+    removed.chain(new.map(|(name, amount)| (name.clone(), json!(amount)))).collect()
 }
 
-/// `status.images`: the largest ones, as the scheduler of a cluster and people want to know.
+/// Builds `status.images` from the largest images.
 pub fn images(mut images: Vec<Image>) -> Value {
     images.sort_by(|one, other| other.size_bytes.cmp(&one.size_bytes).then_with(|| one.id.cmp(&other.id)));
-    let told = images.into_iter().filter(|image| !image.references.is_empty()).take(TOLD_IMAGES);
-    let names = |image: &Image| -> Vec<String> { image.digests.iter().chain(&image.references).take(TOLD_IMAGE_NAMES).cloned().collect() };
-    told.map(|image| json!({"names": names(&image), "sizeBytes": image.size_bytes})).collect()
+    let reported = images.into_iter().filter(|image| !image.references.is_empty()).take(MAX_REPORTED_IMAGES);
+    let names = |image: &Image| -> Vec<String> { image.digests.iter().chain(&image.references).take(MAX_REPORTED_IMAGE_NAMES).cloned().collect() };
+    reported.map(|image| json!({"names": names(&image), "sizeBytes": image.size_bytes})).collect()
 }
 
-fn conditions(current: &Node, obstacle: Option<&str>, pressures: &Pressures, now: Timestamp) -> Vec<Value> {
-    let known = current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
-    told(obstacle, pressures)
+fn conditions(current: &Node, not_ready_reason: Option<&str>, pressures: &Pressures, now: Timestamp) -> Vec<Value> {
+    let existing = current.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    condition_values(not_ready_reason, pressures)
         .into_iter()
         .map(|(type_, status, reason, message)| {
-            let transition = known
+            let transition = existing
                 .iter()
                 .find(|condition| condition.type_ == type_ && condition.status == status)
                 .and_then(|condition| condition.last_transition_time.as_ref())
@@ -187,12 +186,12 @@ pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    pub(crate) fn announcement() -> Announcement {
-        let facts = Facts { cpus: 2, memory_bytes: 4096, storage_bytes: 8192, architecture: "amd64", ..Facts::default() };
-        Announcement {
+    pub(crate) fn node_info() -> NodeInfo {
+        let host = HostInfo { cpus: 2, memory_bytes: 4096, storage_bytes: 8192, architecture: "amd64", ..HostInfo::default() };
+        NodeInfo {
             identity: "a".into(),
             name: "n".into(),
-            facts,
+            host,
             max_pods: 1000,
             port: 4242,
             runtime: "piecework://0.1.0".into(),
@@ -203,19 +202,19 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_name_belongs_to_one_agent() {
+    fn detects_node_owned_by_other_agent() {
         let node = |identity: &str| -> Node {
-            piecework_codec::from_value(Announcement { identity: identity.into(), ..announcement() }.node()).unwrap()
+            piecework_codec::from_value(NodeInfo { identity: identity.into(), ..node_info() }.node()).unwrap()
         };
-        let own = announcement();
-        assert!(own.is_anothers(&node("b")));
-        assert!(!own.is_anothers(&node("a")) && !own.is_anothers(&node("")), "its own, or of nobody who said so");
-        assert!(!Announcement { identity: String::new(), ..announcement() }.is_anothers(&node("b")), "who has no identity asks nobody");
+        let own = node_info();
+        assert!(own.is_owned_by_other(&node("b")));
+        assert!(!own.is_owned_by_other(&node("a")) && !own.is_owned_by_other(&node("")), "same or missing identity");
+        assert!(!NodeInfo { identity: String::new(), ..node_info() }.is_owned_by_other(&node("b")), "an empty identity disables the check");
     }
 
     #[test]
     fn extended_resources_of_the_capacity_become_allocatable() {
-        // capacity, allocatable, what is written to allocatable beside our own
+        // (capacity, allocatable, expected extended resources in the patch)
         let cases = [
             (json!({"cpu": "2"}), json!({"cpu": "1"}), json!({})),
             (json!({"example.com/dongle": "4"}), json!({}), json!({"example.com/dongle": "4"})),
@@ -223,43 +222,43 @@ pub(super) mod tests {
             (json!({"example.com/dongle": "3"}), json!({"example.com/dongle": "4"}), json!({"example.com/dongle": "3"})),
             (json!({}), json!({"example.com/dongle": "4"}), json!({"example.com/dongle": null})),
         ];
-        for (capacity, allocatable, wanted) in cases {
+        for (capacity, allocatable, expected) in cases {
             let node: Node = piecework_codec::from_value(json!({"status": {"capacity": capacity, "allocatable": allocatable}})).unwrap();
-            assert_eq!(has_new_resources(&node), wanted != json!({}), "{capacity} {allocatable}");
-            let patch = announcement().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+            assert_eq!(has_new_resources(&node), expected != json!({}), "{capacity} {allocatable}");
+            let patch = node_info().status_patch(&node, None, &Pressures::new(), Timestamp::UNIX_EPOCH);
             let mut written = patch["status"]["allocatable"].clone();
             written.as_object_mut().unwrap().retain(|name, _| name.contains('/'));
-            assert_eq!(written, wanted, "{capacity} {allocatable}");
+            assert_eq!(written, expected, "{capacity} {allocatable}");
         }
     }
 
     #[test]
-    fn a_node_says_what_it_was_told() {
+    fn node_has_configured_taints_labels_and_address() {
         let taint = Taint { key: "k".into(), effect: "NoSchedule".into(), ..Taint::default() };
-        let node: Node = piecework_codec::from_value(Announcement { taints: vec![taint.clone()], ..announcement() }.node()).unwrap();
+        let node: Node = piecework_codec::from_value(NodeInfo { taints: vec![taint.clone()], ..node_info() }.node()).unwrap();
         assert_eq!(node.spec.unwrap().taints, Some(vec![taint]));
         let labels = node.metadata.labels.unwrap();
         assert_eq!((labels["disk"].as_str(), labels["kubernetes.io/hostname"].as_str()), ("ssd", "n"));
-        let status = announcement().status_patch(&Node::default(), None, &Pressures::new(), Timestamp::UNIX_EPOCH);
+        let status = node_info().status_patch(&Node::default(), None, &Pressures::new(), Timestamp::UNIX_EPOCH);
         assert_eq!(status["status"]["addresses"][0]["address"], "10.0.0.7");
     }
 
     #[test]
-    fn a_transition_keeps_its_time_until_the_next() {
+    fn transition_time_changes_only_with_status() {
         let first: Timestamp = "2024-01-01T00:00:00.7Z".parse().unwrap();
         let later: Timestamp = "2024-01-01T00:05:00Z".parse().unwrap();
-        let patch = announcement().status_patch(&Node::default(), None, &Pressures::new(), first);
-        let mut node = announcement().node();
+        let patch = node_info().status_patch(&Node::default(), None, &Pressures::new(), first);
+        let mut node = node_info().node();
         node["status"] = patch["status"].clone();
         let node: Node = piecework_codec::from_value(node).unwrap();
-        let again = announcement().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
+        let again = node_info().status_patch(&node, None, &Pressures::from([Pressure::Disk]), later);
         let ready = &again["status"]["conditions"][3];
         assert_eq!(ready["lastTransitionTime"], "2024-01-01T00:00:00Z");
         assert_eq!(ready["lastHeartbeatTime"], "2024-01-01T00:05:00Z");
         let disk = &again["status"]["conditions"][1];
         assert_eq!((&disk["status"], &disk["reason"]), (&json!("True"), &json!("KubeletHasDiskPressure")));
         assert_eq!(disk["lastTransitionTime"], "2024-01-01T00:05:00Z");
-        let stopped = announcement().status_patch(&node, Some("stopped"), &Pressures::new(), later);
+        let stopped = node_info().status_patch(&node, Some("stopped"), &Pressures::new(), later);
         assert_eq!(stopped["status"]["conditions"][3]["status"], "False");
         assert_eq!(stopped["status"]["conditions"][3]["lastTransitionTime"], "2024-01-01T00:05:00Z");
         assert_eq!(stopped["status"]["conditions"][0]["lastTransitionTime"], "2024-01-01T00:00:00Z");

@@ -1,6 +1,6 @@
-//! One run of one container: its state, its hooks, its probes, how far its termination is.
+//! The state of one container attempt, including its hooks, probes and termination progress.
 //!
-//! In: written by `Observed::apply`. Out: read by `step` and `status`. Never: goes back (an exit stays an exit); decides anything.
+//! `Observed::apply` only moves this state forward; `step` and `status` read it.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::forced_restart::ForcedRestart;
 use super::probe::{self, ProbeKind, ProbeRecord};
 use super::spec;
 
-/// One run of one container.
+/// One run of a container. Each restart is a new attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Attempt {
     pub id: String,
@@ -21,10 +21,10 @@ pub struct Attempt {
     pub image_id: String,
     pub state: AttemptState,
     pub forced_restart: Option<ForcedRestart>,
-    /// Means nothing for a container without that hook.
-    pub post_start: Hook,
+    /// Ignored if the container has no `postStart` hook.
+    pub post_start: HookState,
     pub probes: BTreeMap<ProbeKind, ProbeRecord>,
-    /// Its end was asked for.
+    /// Set once termination has been requested.
     pub termination: Option<Termination>,
     /// Creation time of the sandbox it ran in, set by `Observation::Checkpoint`. `None` means the
     /// current sandbox.
@@ -33,9 +33,10 @@ pub struct Attempt {
     pub interrupted: bool,
 }
 
+/// The lifecycle state of an attempt.
 #[derive(Debug, Clone, PartialEq)]
 pub enum AttemptState {
-    /// `start_container` was called and has not answered.
+    /// `start_container` was called and has not returned yet.
     Starting,
     Running {
         started_at: Timestamp,
@@ -43,9 +44,9 @@ pub enum AttemptState {
     Exited(Exit),
 }
 
-/// A lifecycle hook of one run.
+/// The progress of a lifecycle hook.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Hook {
+pub enum HookState {
     #[default]
     Due,
     Running,
@@ -53,19 +54,20 @@ pub enum Hook {
     Failed,
 }
 
-impl Hook {
-    pub fn is_over(self) -> bool {
-        matches!(self, Hook::Done | Hook::Failed)
+impl HookState {
+    pub fn is_finished(self) -> bool {
+        matches!(self, HookState::Done | HookState::Failed)
     }
 }
 
-/// How far the polite end of a run is.
+/// The progress of a graceful termination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Termination {
     pub began_at: Timestamp,
-    /// Seconds; set when this container alone is ended, because a probe or its post-start hook failed.
+    /// Set when only this container is being terminated, because a probe or its `postStart` hook
+    /// failed.
     pub own_grace_seconds: Option<i64>,
-    pub pre_stop: Hook,
+    pub pre_stop: HookState,
     /// SIGTERM (or the container's or image's stop signal) was sent.
     pub signalled_at: Option<Timestamp>,
     /// SIGKILL was sent.
@@ -74,7 +76,7 @@ pub struct Termination {
 
 impl Termination {
     pub fn new(began_at: Timestamp, own_grace_seconds: Option<i64>) -> Self {
-        Termination { began_at, own_grace_seconds, pre_stop: Hook::Due, signalled_at: None, killed_at: None }
+        Termination { began_at, own_grace_seconds, pre_stop: HookState::Due, signalled_at: None, killed_at: None }
     }
 }
 
@@ -105,7 +107,7 @@ impl Attempt {
             image_id: String::new(),
             state: AttemptState::Starting,
             forced_restart: None,
-            post_start: Hook::Due,
+            post_start: HookState::Due,
             probes: BTreeMap::new(),
             termination: None,
             sandbox_created_at: None,
@@ -117,24 +119,26 @@ impl Attempt {
         !matches!(self.state, AttemptState::Exited(_))
     }
 
-    /// Its process runs: since when.
+    /// Returns the start time if the process is running.
     pub fn running_since(&self) -> Option<Timestamp> {
         if let AttemptState::Running { started_at } = self.state { Some(started_at) } else { None }
     }
 
-    /// The post-start hook is over, or there is none.
+    /// Returns `true` if the `postStart` hook has finished or there is none.
     pub fn has_passed_post_start(&self, spec: &ContainerSpec) -> bool {
-        spec::post_start(spec).is_none() || self.post_start.is_over()
+        spec::post_start(spec).is_none() || self.post_start.is_finished()
     }
 
-    /// It runs, its post-start hook was done and its startup probe succeeded (`status.started`).
+    /// Computes `status.started`: the process is running, and its `postStart` hook and startup
+    /// probe succeeded.
     pub fn is_started(&self, spec: &ContainerSpec) -> bool {
         self.running_since().is_some()
-            && (spec::post_start(spec).is_none() || self.post_start == Hook::Done)
+            && (spec::post_start(spec).is_none() || self.post_start == HookState::Done)
             && (spec.startup_probe.is_none() || probe::verdict(&self.probes, ProbeKind::Startup) == Some(true))
     }
 
-    /// It is started and its readiness probe, if it has one, succeeds (`status.ready`).
+    /// Computes `status.ready`: the attempt has started and its readiness probe, if any, is
+    /// passing.
     pub fn is_ready(&self, spec: &ContainerSpec) -> bool {
         self.is_started(spec) && (spec.readiness_probe.is_none() || probe::verdict(&self.probes, ProbeKind::Readiness) == Some(true))
     }

@@ -1,39 +1,37 @@
-//! What is known of a Pod after the machine's clock was set back.
-//!
-//! In: what was observed, the time. Out: the same, with nothing that has happened in the future, so that every delay which counts from
-//! there is at most as long as it is meant to be. Never: a change while the clock goes forward.
+//! Corrects a Pod's observed timestamps after the host clock moves backwards, so that delays
+//! measured from them are not prolonged.
 
 use jiff::Timestamp;
 
 use super::attempt::AttemptState;
 use super::observed::{Image, Observed, Sandbox};
-use crate::limits::CLOCK_SET_BACK;
+use crate::limits::MAX_CLOCK_SKEW;
 
-/// Takes what seems to have happened after `now` to have happened now.
+/// Clamps timestamps that are more than `MAX_CLOCK_SKEW` in the future to `now`.
 pub fn adjust(observed: &mut Observed, now: Timestamp) {
-    let past = |at: &mut Timestamp| {
-        if at.duration_since(now) > CLOCK_SET_BACK {
+    let clamp = |at: &mut Timestamp| {
+        if at.duration_since(now) > MAX_CLOCK_SKEW {
             *at = now;
         }
     };
-    observed.stopping_since.iter_mut().for_each(past);
+    observed.stopping_since.iter_mut().for_each(clamp);
     if let Sandbox::Failed { at, .. } | Sandbox::RemoveFailed { at, .. } = &mut observed.sandbox {
-        past(at);
+        clamp(at);
     }
     for container in observed.containers.values_mut() {
         if let Image::Failed { at, .. } = &mut container.image {
-            past(at);
+            clamp(at);
         }
-        container.refusal.iter_mut().for_each(|refusal| past(&mut refusal.at));
+        container.start_failure.iter_mut().for_each(|failure| clamp(&mut failure.at));
         for attempt in container.attempts.values_mut() {
             match &mut attempt.state {
                 AttemptState::Starting => {}
-                AttemptState::Running { started_at } => past(started_at),
-                AttemptState::Exited(exit) => exit.started_at.iter_mut().chain([&mut exit.finished_at]).for_each(past),
+                AttemptState::Running { started_at } => clamp(started_at),
+                AttemptState::Exited(exit) => exit.started_at.iter_mut().chain([&mut exit.finished_at]).for_each(clamp),
             }
-            attempt.probes.values_mut().filter_map(|record| record.began_at.as_mut()).for_each(past);
+            attempt.probes.values_mut().filter_map(|record| record.began_at.as_mut()).for_each(clamp);
             if let Some(termination) = &mut attempt.termination {
-                termination.signalled_at.iter_mut().chain([&mut termination.began_at]).for_each(past);
+                termination.signalled_at.iter_mut().chain([&mut termination.began_at]).for_each(clamp);
             }
         }
     }

@@ -1,51 +1,49 @@
-//! Pod conditions that the agent owns, merged with those of others.
+//! Merges the agent's Pod conditions with those written by other components.
 //!
-//! In: the conditions of the Pod as the API has them, the agent's verdicts. Out: the new list.
-//! Never: touches a condition of someone else (PodScheduled, DisruptionTarget unless this node evicts the Pod); moves a transition time
-//! without a transition.
+//! Other conditions are preserved, and `lastTransitionTime` changes only when the status does.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use piecework_api::time::whole_seconds;
 
-/// Conditions that every node agent writes, in the order in which they stand, after those of others.
-const OWN: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+/// The standard conditions in upstream's order. All other conditions come before them.
+const STANDARD_ORDER: [&str; 5] = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
 
-/// What the agent says about one condition.
+/// The desired value of one condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ConditionUpdate {
     pub type_: &'static str,
-    pub holds: bool,
+    pub status: bool,
     pub reason: Option<&'static str>,
     pub message: Option<String>,
 }
 
-impl Verdict {
-    pub fn holds(type_: &'static str) -> Self {
-        Verdict { type_, holds: true, reason: None, message: None }
+impl ConditionUpdate {
+    pub fn new_true(type_: &'static str) -> Self {
+        ConditionUpdate { type_, status: true, reason: None, message: None }
     }
 
-    pub fn fails(type_: &'static str, reason: &'static str, message: Option<String>) -> Self {
-        Verdict { type_, holds: false, reason: Some(reason), message }
+    pub fn new_false(type_: &'static str, reason: &'static str, message: Option<String>) -> Self {
+        ConditionUpdate { type_, status: false, reason: Some(reason), message }
     }
 }
 
-/// The list with the verdicts put in, in upstream's order.
-pub fn merge(mut conditions: Vec<PodCondition>, verdicts: Vec<Verdict>, generation: Option<i64>, now: Timestamp) -> Vec<PodCondition> {
-    for verdict in verdicts {
-        let status = if verdict.holds { "True" } else { "False" };
-        let old = conditions.iter().position(|condition| condition.type_ == verdict.type_);
+/// Applies `updates` to `conditions` and sorts the result in upstream's order.
+pub fn merge(mut conditions: Vec<PodCondition>, updates: Vec<ConditionUpdate>, generation: Option<i64>, now: Timestamp) -> Vec<PodCondition> {
+    for update in updates {
+        let status = if update.status { "True" } else { "False" };
+        let old = conditions.iter().position(|condition| condition.type_ == update.type_);
         let transition = old
             .map(|index| &conditions[index])
             .filter(|condition| condition.status == status)
             .and_then(|condition| condition.last_transition_time.clone())
             .unwrap_or_else(|| Time(whole_seconds(now)));
         let condition = PodCondition {
-            type_: verdict.type_.to_owned(),
+            type_: update.type_.to_owned(),
             status: status.to_owned(),
-            reason: verdict.reason.map(str::to_owned),
-            message: verdict.message,
+            reason: update.reason.map(str::to_owned),
+            message: update.message,
             last_transition_time: Some(transition),
             last_probe_time: None,
             observed_generation: generation,
@@ -55,6 +53,6 @@ pub fn merge(mut conditions: Vec<PodCondition>, verdicts: Vec<Verdict>, generati
             None => conditions.push(condition),
         }
     }
-    conditions.sort_by_key(|condition| OWN.iter().position(|own| *own == condition.type_).map_or(0, |place| place + 1));
+    conditions.sort_by_key(|condition| STANDARD_ORDER.iter().position(|name| *name == condition.type_).map_or(0, |index| index + 1));
     conditions
 }

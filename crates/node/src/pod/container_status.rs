@@ -1,7 +1,5 @@
-//! The status of one container (spec/jobs.md 9.2).
-//!
-//! In: the container of the Pod, what was observed of it, whether the Pod is being stopped or over. Out: a `ContainerStatus`.
-//! Never: a decision; everything it says was decided in `outcome`.
+//! Builds a container's API status from its observed state and the decisions in `outcome`
+//! (spec/jobs.md 9.2).
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
@@ -9,59 +7,60 @@ use k8s_openapi::api::core::v1::{
     VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use piecework_api::text::cut;
+use piecework_api::text::truncate;
 use piecework_api::time::whole_seconds;
 use piecework_runtime::Exit;
 
 use super::attempt::{Attempt, AttemptState};
-use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED, WITHDRAWN};
+use super::observed::{Container, FAILED_MOUNT, Image, ImageFailure, SANDBOX_CHANGED, CANCELLED};
 use super::outcome::{self, Next};
 use super::spec::Policy;
 use crate::go_duration;
 use crate::limits::STATUS_TEXT_BYTES;
 
-/// What upstream says of a container whose end nobody saw.
-const LOST: &str = "The container could not be located when the pod was terminated";
+/// Upstream's message for a container whose exit was not observed.
+const LOST_MESSAGE: &str = "The container could not be located when the pod was terminated";
 
-/// Where the Pod is, as far as one of its containers cares.
+/// The Pod-level state that affects a container's status.
 #[derive(Debug, Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct PodContext<'a> {
     pub policy: Policy<'a>,
     /// `name_namespace(uid)`, as it appears in messages.
     pub pod: &'a str,
-    /// The Pod has init containers: whatever waits, waits for them first.
+    /// The Pod has init containers, so the default waiting reason is `PodInitializing`.
     pub initializing: bool,
-    pub restart: Restart,
-    /// Since when what still ran is being ended.
+    pub restart: RestartStatus,
+    /// When the Pod began stopping.
     pub stopping_since: Option<Timestamp>,
-    /// Nothing runs any more and nothing will; what never ran is accounted for as lost.
-    pub over: bool,
+    /// The Pod has finished. Containers that never ran are reported as lost.
+    pub finished: bool,
     pub now: Timestamp,
 }
 
-/// What is told of a container that has ended and would run again after a while.
+/// How to report an exited container that is due to restart after a backoff.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Restart {
-    /// That it waits.
-    Awaited,
-    /// How it ended: nothing is started any more.
-    Dropped,
-    /// It waited until its Pod was ended by its deadline or its node. Upstream misses its end then.
-    Missed,
+pub enum RestartStatus {
+    /// Report it as waiting.
+    Pending,
+    /// Report its exit, because no more containers will start.
+    Cancelled,
+    /// Report it as lost, as upstream does when the deadline or the node stops the Pod during
+    /// backoff.
+    Lost,
 }
 
-/// The status of one container.
-pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around: Surroundings<'_>) -> ContainerStatus {
+/// Builds the status of one container.
+pub fn container_status(spec: &ContainerSpec, observed: Option<&Container>, context: PodContext<'_>) -> ContainerStatus {
     let mut status = ContainerStatus {
         name: spec.name.clone(),
-        image: cut(spec.image.as_deref().unwrap_or_default(), STATUS_TEXT_BYTES).to_owned(),
+        image: truncate(spec.image.as_deref().unwrap_or_default(), STATUS_TEXT_BYTES).to_owned(),
         last_state: Some(ContainerState::default()),
         started: Some(false),
         volume_mounts: volume_mounts(spec),
         ..ContainerStatus::default()
     };
-    let Some((container, (number, attempt))) = known.and_then(|known| Some((known, known.newest()?))) else {
-        status.state = Some(if around.over { lost() } else { waiting_first(spec, known, around) });
+    let Some((container, (number, attempt))) = observed.and_then(|observed| Some((observed, observed.newest()?))) else {
+        status.state = Some(if context.finished { lost() } else { initial_waiting_state(spec, observed, context) });
         return status;
     };
     status.restart_count = i32::try_from(number).unwrap_or(i32::MAX);
@@ -77,8 +76,8 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
         status.last_state = Some(terminated(id, exit));
     }
     match &attempt.state {
-        // Until its post-start hook is over a container counts as being made.
-        AttemptState::Running { .. } if !attempt.has_passed_post_start(spec) => status.state = Some(waiting_default(around.initializing)),
+        // A container is reported as being created until its `postStart` hook finishes.
+        AttemptState::Running { .. } if !attempt.has_passed_post_start(spec) => status.state = Some(waiting_default(context.initializing)),
         AttemptState::Running { started_at } => {
             status.state = Some(ContainerState {
                 running: Some(ContainerStateRunning { started_at: Some(Time(whole_seconds(*started_at))) }),
@@ -88,16 +87,16 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
             status.started = Some(attempt.is_started(spec));
         }
         AttemptState::Exited(exit) => {
-            let ended = terminated(&attempt.id, exit);
-            // What ended with its Pod waits for nothing.
-            let waits = around.stopping_since.is_none_or(|since| exit.finished_at <= since);
-            let comes_back = || unforeseen_restart(container, exit.exit_code, waits, around).then(|| waiting_default(around.initializing));
-            match restart_wait(spec, container, around).filter(|_| waits).or_else(comes_back) {
+            let exit_state = terminated(&attempt.id, exit);
+            // A container that exited because its Pod stopped is not awaiting a restart.
+            let awaits_restart = context.stopping_since.is_none_or(|since| exit.finished_at <= since);
+            let restarting = || restarts_despite_exit_code(container, exit.exit_code, awaits_restart, context).then(|| waiting_default(context.initializing));
+            match restart_wait(spec, container, context).filter(|_| awaits_restart).or_else(restarting) {
                 Some(wait) => {
-                    status.state = Some(if around.restart == Restart::Missed { lost() } else { wait });
-                    status.last_state = Some(ended);
+                    status.state = Some(if context.restart == RestartStatus::Lost { lost() } else { wait });
+                    status.last_state = Some(exit_state);
                 }
-                None => status.state = Some(ended),
+                None => status.state = Some(exit_state),
             }
         }
         AttemptState::Starting => {}
@@ -105,43 +104,45 @@ pub fn container_status(spec: &ContainerSpec, known: Option<&Container>, around:
     status
 }
 
-/// The waiting state of a container that has ended and runs again later; None: it shows how it ended.
-fn restart_wait(spec: &ContainerSpec, container: &Container, around: Surroundings<'_>) -> Option<ContainerState> {
-    if around.restart == Restart::Dropped {
+/// Returns the waiting state of an exited container that will restart, or `None` to report its
+/// exit.
+fn restart_wait(spec: &ContainerSpec, container: &Container, context: PodContext<'_>) -> Option<ContainerState> {
+    if context.restart == RestartStatus::Cancelled {
         return None;
     }
-    let Next::Start { delay_seconds, .. } = outcome::next(around.policy, Some(container)) else { return None };
-    if let Some(problem) = problem(spec, container, around.now) {
+    let Next::Start { delay_seconds, .. } = outcome::next(context.policy, Some(container)) else { return None };
+    if let Some(problem) = blocked_state(spec, container, context.now) {
         return Some(problem);
     }
     if delay_seconds == 0 {
         return None;
     }
-    let delay = go_duration::spell(delay_seconds.saturating_mul(1000));
-    Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, around.pod))))
+    let delay = go_duration::format_millis(delay_seconds.saturating_mul(1000));
+    Some(waiting("CrashLoopBackOff", Some(format!("back-off {delay} restarting failed container={} pod={}", spec.name, context.pod))))
 }
 
-/// A probe has ended it, so it runs again although its code says that it is over for good. Its end must not become its state then,
-/// not even while the next attempt is being made: the API server would take no other state any more.
-fn unforeseen_restart(container: &Container, code: i32, waits: bool, around: Surroundings<'_>) -> bool {
-    !around.policy.restarts(code)
-        && match outcome::next(around.policy, Some(container)) {
+/// Returns `true` if a probe killed the container and it will restart although its exit code looks
+/// final. It must not be reported as terminated, even while the next attempt starts, because the
+/// API server would reject any later state.
+fn restarts_despite_exit_code(container: &Container, code: i32, awaits_restart: bool, context: PodContext<'_>) -> bool {
+    !context.policy.restarts(code)
+        && match outcome::next(context.policy, Some(container)) {
             Next::Live => true,
-            Next::Start { .. } => waits && around.restart != Restart::Dropped,
-            Next::Ended(_) => false,
+            Next::Start { .. } => awaits_restart && context.restart != RestartStatus::Cancelled,
+            Next::Finished(_) => false,
         }
 }
 
-fn waiting_first(spec: &ContainerSpec, known: Option<&Container>, around: Surroundings<'_>) -> ContainerState {
-    known.and_then(|known| problem(spec, known, around.now)).unwrap_or_else(|| waiting_default(around.initializing))
+fn initial_waiting_state(spec: &ContainerSpec, observed: Option<&Container>, context: PodContext<'_>) -> ContainerState {
+    observed.and_then(|observed| blocked_state(spec, observed, context.now)).unwrap_or_else(|| waiting_default(context.initializing))
 }
 
 fn waiting_default(initializing: bool) -> ContainerState {
     waiting(if initializing { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 
-/// What keeps the next attempt from being made.
-fn problem(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Option<ContainerState> {
+/// Returns the waiting state for an error that blocks the next attempt.
+fn blocked_state(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Option<ContainerState> {
     match &container.image {
         Image::Failed { reason: ImageFailure::InvalidName, message, .. } => Some(waiting("InvalidImageName", Some(message.clone()))),
         Image::Failed { reason: ImageFailure::NeverPull, message, .. } => Some(waiting("ErrImageNeverPull", Some(message.clone()))),
@@ -157,42 +158,42 @@ fn problem(spec: &ContainerSpec, container: &Container, now: Timestamp) -> Optio
             Some(waiting("ImagePullBackOff", Some(format!("Back-off pulling image {image:?}"))))
         }
         _ => {
-            let refusal =
-                container.refusal.as_ref().filter(|refusal| ![FAILED_MOUNT, SANDBOX_CHANGED, WITHDRAWN].contains(&refusal.reason));
-            refusal.map(|refusal| waiting(refusal.reason, Some(refusal.message.clone())))
+            let failure =
+                container.start_failure.as_ref().filter(|failure| ![FAILED_MOUNT, SANDBOX_CHANGED, CANCELLED].contains(&failure.reason));
+            failure.map(|failure| waiting(failure.reason, Some(failure.message.clone())))
         }
     }
 }
 
 fn waiting(reason: &str, message: Option<String>) -> ContainerState {
-    let message = message.map(|message| cut(&message, STATUS_TEXT_BYTES).to_owned());
+    let message = message.map(|message| truncate(&message, STATUS_TEXT_BYTES).to_owned());
     ContainerState { waiting: Some(ContainerStateWaiting { reason: Some(reason.to_owned()), message }), ..ContainerState::default() }
 }
 
-/// How the volumes were mounted, by the names that the Pod has for them.
+/// Builds the `volumeMounts` status.
 fn volume_mounts(spec: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
-    let told = |mount: &VolumeMount| {
+    let convert = |mount: &VolumeMount| {
         let read_only = mount.read_only == Some(true);
-        // The runtime refuses where the kernel cannot, so a wish is what was done.
-        let throughout =
+        // The runtime fails the start if the kernel lacks support, so the request was honored.
+        let recursive =
             if matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible")) { "Enabled" } else { "Disabled" };
         VolumeMountStatus {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
             read_only: read_only.then_some(true),
-            recursive_read_only: read_only.then(|| throughout.to_owned()),
+            recursive_read_only: read_only.then(|| recursive.to_owned()),
             ..VolumeMountStatus::default()
         }
     };
     let mounts = spec.volume_mounts.as_deref().filter(|mounts| !mounts.is_empty())?;
-    Some(mounts.iter().map(told).collect())
+    Some(mounts.iter().map(convert).collect())
 }
 
-/// Cuts termination messages: all containers of a Pod share what its status has room for.
+/// Truncates termination messages to `bytes`, the container's share of the Pod's limit.
 pub fn shorten_messages(status: &mut ContainerStatus, bytes: usize) {
     for state in [&mut status.state, &mut status.last_state].into_iter().flatten() {
-        if let Some(message) = state.terminated.as_mut().and_then(|ended| ended.message.as_mut()) {
-            message.truncate(cut(message, bytes).len());
+        if let Some(message) = state.terminated.as_mut().and_then(|exit_state| exit_state.message.as_mut()) {
+            message.truncate(truncate(message, bytes).len());
         }
     }
 }
@@ -201,11 +202,11 @@ fn container_id(id: &str) -> String {
     format!("piecework://{id}")
 }
 
-/// The API form of an exit.
+/// Converts an exit to a terminated container state.
 pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
     let (reason, message) = match &exit.start_error {
         Some(error) => ("StartError", Some(error.clone())),
-        None if exit.lost => ("ContainerStatusUnknown", Some(LOST.to_owned())),
+        None if exit.lost => ("ContainerStatusUnknown", Some(LOST_MESSAGE.to_owned())),
         None => {
             let reason = match exit.exit_code {
                 _ if exit.oom_killed => "OOMKilled",
@@ -219,11 +220,11 @@ pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
         terminated: Some(ContainerStateTerminated {
             container_id: Some(container_id(id)),
             exit_code: exit.exit_code,
-            // Upstream's nodes do not tell it either; 128 and the signal is the exit code.
+            // Like upstream, leave this unset. The exit code is 128 plus the signal.
             signal: None,
             reason: Some(reason.to_owned()),
             message,
-            // As upstream: one that never began has the beginning of time.
+            // Like upstream, use the Unix epoch for a container that never started.
             started_at: Some(Time(exit.started_at.map_or(Timestamp::UNIX_EPOCH, whole_seconds))),
             finished_at: Some(Time(whole_seconds(exit.finished_at))),
         }),
@@ -231,13 +232,14 @@ pub fn terminated(id: &str, exit: &Exit) -> ContainerState {
     }
 }
 
-/// A container that never ran, or waited to run again, when its Pod was stopped (spec/jobs.md 9.2: 137, state lost).
+/// Returns the state of a container that was waiting to run when its Pod stopped (spec/jobs.md 9.2:
+/// exit code 137, status unknown).
 fn lost() -> ContainerState {
     ContainerState {
         terminated: Some(ContainerStateTerminated {
             exit_code: 137,
             reason: Some("ContainerStatusUnknown".to_owned()),
-            message: Some(LOST.to_owned()),
+            message: Some(LOST_MESSAGE.to_owned()),
             ..ContainerStateTerminated::default()
         }),
         ..ContainerState::default()

@@ -28,10 +28,10 @@ pub fn restart_all(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<Po
         return true;
     }
     let marked = Some(ForcedRestart::AllContainers);
-    for (name, attempt, known) in termination::running(observed).filter(|(_, _, known)| known.forced_restart == marked) {
-        actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: known.id.clone() });
+    for (name, attempt, state) in termination::running(observed).filter(|(_, _, state)| state.forced_restart == marked) {
+        actions.push(PodAction::Kill { container: name.to_owned(), attempt, id: state.id.clone() });
     }
-    observed.live().any(|(_, _, known)| known.forced_restart == marked)
+    observed.live().any(|(_, _, state)| state.forced_restart == marked)
 }
 
 /// Whether an exit before `time` calls for a restart of all containers that has not begun yet.
@@ -45,7 +45,7 @@ fn find_trigger<'a>(pod_spec: &PodSpec, role: Role, container: &Container, obser
     let AttemptState::Exited(exit) = &last.state else { return None };
     // Stopping a sidecar for a host shutdown must not repeat the work of finished containers.
     let stopped_by_agent = last.forced_restart.is_some() || (role == Role::Sidecar && last.interrupted);
-    (!stopped_by_agent && Policy::of(pod_spec, role, container).restarts_all(exit.exit_code)).then_some(exit)
+    (!stopped_by_agent && Policy::new(pod_spec, role, container).restarts_all(exit.exit_code)).then_some(exit)
 }
 
 #[cfg(test)]
@@ -61,9 +61,9 @@ mod tests {
     fn a_restart_of_all_containers_survives_an_agent_restart() {
         let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}}]);
         let pod_spec = pod("Never", &[], json!({"containers": [{"name": "a", "restartPolicyRules": rules}, {"name": "b"}]})).spec.unwrap();
-        let plan = |known: &Observed| {
+        let plan = |state: &Observed| {
             let mut actions = Vec::new();
-            restart_all(&pod_spec, known, &mut actions).then_some(actions)
+            restart_all(&pod_spec, state, &mut actions).then_some(actions)
         };
         assert_eq!(plan(&observed(vec![exited("a", 0, 1, 0, 1)])), None);
         let mut before = observed(vec![exited("a", 0, 88, 0, 1), running("b", 0, 0)]);
@@ -72,7 +72,7 @@ mod tests {
         for name in ["a", "b"] {
             before.apply(Observation::RestartForced { container: name.into(), cause: ForcedRestart::AllContainers });
         }
-        Record::of(&before).restore(&mut after);
+        Record::from_observed(&before).restore(&mut after);
         assert_eq!(plan(&after), Some(vec![PodAction::Kill { container: "b".into(), attempt: 0, id: "u_b_0".into() }]));
         after.apply(exited("b", 0, 137, 0, 2));
         assert_eq!(plan(&after), None);

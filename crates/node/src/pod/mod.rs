@@ -1,7 +1,7 @@
-//! The Pod machine: what is known of one Pod on this node, what to do next, and the status that says so.
+//! The Pod state machine.
 //!
-//! In: the Pod, what was observed, the time. Out: actions and a `PodStatus`, as values.
-//! Never: I/O, a clock, randomness, logging. Same input, same output.
+//! Given a Pod, its observed state and the current time, [`step`] computes the next actions and
+//! [`status`] computes the `PodStatus`. Both are deterministic and perform no I/O.
 
 pub mod attempt;
 pub mod clock_jump;

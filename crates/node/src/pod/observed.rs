@@ -1,17 +1,17 @@
-//! What the agent knows of one Pod on this machine: sandbox, images, attempts of containers.
+//! The observed state of a Pod on this node: its sandbox, images and container attempts.
 //!
-//! In: observations, one at a time, in any order. Out: the state that `step` and `status` read.
-//! Never: goes back (an exit stays an exit, a later attempt never disappears); decides anything.
+//! Observations may arrive in any order. The state is monotonic: an exit is final, and a late
+//! observation does not undo a newer one.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::attempt::{Attempt, AttemptState, Hook, Termination};
+use super::attempt::{Attempt, AttemptState, HookState, Termination};
 use super::forced_restart::ForcedRestart;
-use super::probe::{Answer, ProbeKind, Thresholds};
-use crate::limits::ATTEMPTS_REMEMBERED;
+use super::probe::{ProbeResult, ProbeKind, Thresholds};
+use crate::limits::MAX_ATTEMPT_HISTORY;
 
 /// Everything known about one Pod on this node.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,51 +24,55 @@ pub struct Observed {
     pub sandbox_created_at: Option<Timestamp>,
     /// Set while the host shuts down: the upper bound on the Pod's grace period.
     pub shutdown_grace: Option<SignedDuration>,
-    /// By container name, init containers too.
+    /// Keyed by container name, including init containers.
     pub containers: BTreeMap<String, Container>,
     /// The object was deleted with grace 0 by this agent (finalizers may keep it).
     pub final_delete_done: bool,
-    /// The Pod cannot run on this node at all: why.
-    pub refused: Option<Refused>,
-    /// The node asks it to leave: why.
-    pub evicted: Option<Evicted>,
-    pub volumes: Volumes,
-    /// Since when the Pod as a whole is being stopped.
+    /// Set if node admission rejected the Pod.
+    pub rejection: Option<Rejection>,
+    /// Set if the node is evicting the Pod.
+    pub evicted: Option<PodEviction>,
+    pub volumes: VolumeState,
+    /// When the Pod began stopping.
     pub stopping_since: Option<Timestamp>,
-    /// When its grace period is over. A later wish to stop it can only bring this closer.
+    /// End of the Pod's grace period. Later stop requests can only move it earlier.
     pub grace_ends_at: Option<Timestamp>,
-    /// Its deadline came before it had ended, whatever the clock says later.
-    pub cut_short: bool,
+    /// The Pod's deadline passed before it finished. Stays set even if the clock moves backwards.
+    pub deadline_exceeded: bool,
     /// Files and logs were removed.
     pub discarded: bool,
-    /// The node's address, which is that of Pods in its network.
+    /// The node's address, which is also the IP of `hostNetwork` Pods.
     pub host_ip: IpAddr,
 }
 
-/// Why the node does not take a Pod (spec/jobs.md 9.5).
+/// The reason that node admission rejected a Pod (spec/jobs.md 9.5).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct Rejection {
     /// `UnexpectedAdmissionError`, `OutOfcpu`, ….
     pub reason: String,
     pub message: String,
 }
 
-/// Why the Pod has to leave its node.
+/// The reason for a Pod's eviction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Evicted {
+pub struct PodEviction {
     pub message: String,
-    /// The node is short of something, which is a disruption. Otherwise the Pod is over a limit of its own, and has failed by that.
+    /// `true` for node pressure, which counts as a disruption; `false` if the Pod exceeded its own
+    /// limit.
     pub by_pressure: bool,
 }
 
-/// As a rule they go with the sandbox, after the last status. That may never be written while they fill the store's disk.
+/// The progress of early volume removal.
+///
+/// Volumes are normally removed with the sandbox, after the final status write. That write may be
+/// impossible while they fill the store's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Volumes {
+pub enum VolumeState {
     Kept,
-    /// The node needs their room.
-    Unwanted,
+    /// The node needs their space.
+    RemovalRequested,
     Removing,
-    /// As far as that was possible.
+    /// Removal was attempted; it is best effort.
     Removed,
 }
 
@@ -79,7 +83,8 @@ pub enum Sandbox {
     Creating {
         failures: u32,
     },
-    /// `current`: made or confirmed by this agent process. One that was found on disk is confirmed before anything starts in it.
+    /// `current` is set once this agent process has created or verified the sandbox. A sandbox
+    /// found on disk is verified before anything starts in it.
     Ready {
         ip: Option<String>,
         current: bool,
@@ -99,14 +104,14 @@ pub enum Sandbox {
     Removed,
 }
 
-/// One container of the Pod, all its attempts.
+/// The observed state of one container across its attempts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Container {
     pub image: Image,
-    /// By attempt number, from 0; the newest `ATTEMPTS_REMEMBERED`.
+    /// The latest `MAX_ATTEMPT_HISTORY` attempts, keyed by zero-based number.
     pub attempts: BTreeMap<u32, Attempt>,
-    /// Why the next attempt could not be made; nothing was run.
-    pub refusal: Option<Refusal>,
+    /// The error that prevented the next attempt from being created.
+    pub start_failure: Option<StartFailure>,
 }
 
 /// The image of the next attempt.
@@ -114,7 +119,7 @@ pub struct Container {
 pub enum Image {
     #[default]
     Unknown,
-    /// `stale`: the Pod names another image since this pull began.
+    /// `stale` is set if the container's image changed after this pull began.
     Pulling {
         failures: u32,
         stale: bool,
@@ -128,7 +133,7 @@ pub enum Image {
     },
 }
 
-/// Why an image is not there (waiting reasons of spec/jobs.md 9.2).
+/// The reason that an image is unavailable (waiting reasons in spec/jobs.md 9.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ImageFailure {
     Pull,
@@ -136,23 +141,24 @@ pub enum ImageFailure {
     InvalidName,
 }
 
-/// The reason of a container whose volume could not be made. Its status does not show it: the Pod waits for the volume.
+/// Start failure reason: volume setup failed. Not shown in the container status.
 pub const FAILED_MOUNT: &str = "FailedMount";
-/// Reason of a start that was refused because the sandbox has died: it is made anew. Not shown in the status either.
+/// Start failure reason: the sandbox died and will be recreated. Not shown in the container status.
 pub const SANDBOX_CHANGED: &str = "SandboxChanged";
-/// Reason of a start that was not wanted any more. Nothing was wrong: the status goes on saying what it said.
-pub const WITHDRAWN: &str = "Withdrawn";
+/// Start failure reason: the start was cancelled. The container status stays unchanged.
+pub const CANCELLED: &str = "Withdrawn";
 
-/// A container that could not be made: `CreateContainerConfigError`, `CreateContainerError` or `FailedMount`.
+/// A failure to create a container, such as `CreateContainerConfigError`, `CreateContainerError` or
+/// `FailedMount`.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Refusal {
+pub struct StartFailure {
     pub failures: u32,
     pub reason: &'static str,
     pub message: String,
     pub at: Timestamp,
 }
 
-/// One thing that happened.
+/// An event that updates [`Observed`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Observation {
     SandboxCreating,
@@ -182,7 +188,7 @@ pub enum Observation {
     ImageReady {
         container: String,
     },
-    /// The Pod names another one now.
+    /// The container's image was changed in the Pod spec.
     ImageChanged {
         container: String,
     },
@@ -202,14 +208,14 @@ pub enum Observation {
         attempt: u32,
         id: String,
     },
-    /// A volume of the Pod cannot be made yet, so its image was not pulled.
+    /// One of the Pod's volumes is not available yet, so the image was not pulled.
     VolumeMissing {
         container: String,
         message: String,
         at: Timestamp,
     },
-    /// The attempt could not be made and left no trace: the same number is free again.
-    StartRefused {
+    /// The attempt could not be created, so its number will be reused.
+    StartFailed {
         container: String,
         attempt: u32,
         reason: &'static str,
@@ -227,7 +233,7 @@ pub enum Observation {
     PostStart {
         container: String,
         attempt: u32,
-        hook: Hook,
+        hook: HookState,
     },
     ProbeBegan {
         container: String,
@@ -239,19 +245,19 @@ pub enum Observation {
         container: String,
         attempt: u32,
         kind: ProbeKind,
-        answer: Answer,
+        result: ProbeResult,
         thresholds: Thresholds,
         at: Timestamp,
     },
-    /// The node asks the Pod to leave.
-    Evicted(Evicted),
-    Volumes(Volumes),
+    /// The node requested the Pod's eviction.
+    Evicted(PodEviction),
+    Volumes(VolumeState),
     /// The Pod as a whole is being stopped.
     StopBegan {
         at: Timestamp,
     },
-    /// Its deadline has come before its end.
-    CutShort,
+    /// The Pod's deadline passed before it finished.
+    DeadlineExceeded,
     GraceEnds {
         at: Timestamp,
     },
@@ -264,7 +270,7 @@ pub enum Observation {
     PreStop {
         container: String,
         attempt: u32,
-        hook: Hook,
+        hook: HookState,
     },
     TerminateSent {
         container: String,
@@ -281,7 +287,7 @@ pub enum Observation {
 }
 
 impl Observed {
-    /// A Pod of which nothing exists on this machine yet.
+    /// Creates the state of a Pod that has nothing on this node yet.
     pub fn new(accepted_at: Timestamp) -> Self {
         Observed {
             accepted_at,
@@ -290,18 +296,18 @@ impl Observed {
             shutdown_grace: None,
             containers: BTreeMap::new(),
             final_delete_done: false,
-            refused: None,
+            rejection: None,
             evicted: None,
-            volumes: Volumes::Kept,
+            volumes: VolumeState::Kept,
             stopping_since: None,
             grace_ends_at: None,
-            cut_short: false,
+            deadline_exceeded: false,
             discarded: false,
             host_ip: Ipv4Addr::LOCALHOST.into(),
         }
     }
 
-    /// Takes in one observation. Late ones never undo newer ones.
+    /// Applies one observation. Late observations do not undo newer ones.
     pub fn apply(&mut self, observation: Observation) {
         match observation {
             Observation::SandboxCreating => self.sandbox = Sandbox::Creating { failures: self.sandbox.failures() },
@@ -329,11 +335,11 @@ impl Observed {
                 let image = &mut self.container(container).image;
                 *image = Image::Pulling { failures: image.failures(), stale: false };
             }
-            Observation::ImageReady { container } => self.container(container).image.answer(Image::Ready),
+            Observation::ImageReady { container } => self.container(container).image.finish_pull(Image::Ready),
             Observation::ImageChanged { container } => {
                 if let Some(container) = self.containers.get_mut(&container) {
-                    // What was wrong was wrong with the last one.
-                    container.refusal = None;
+                    // Earlier failures applied to the old image.
+                    container.start_failure = None;
                     container.image = match container.image {
                         Image::Pulling { .. } => Image::Pulling { failures: 0, stale: true },
                         _ => Image::Unknown,
@@ -342,53 +348,54 @@ impl Observed {
             }
             Observation::RestartForced { container, cause } => {
                 // Not only the newest: a start in flight is forgotten if it fails.
-                let attempts = self.containers.get_mut(&container).into_iter().flat_map(|known| known.attempts.values_mut());
+                let attempts = self.containers.get_mut(&container).into_iter().flat_map(|entry| entry.attempts.values_mut());
                 for attempt in attempts.filter(|attempt| attempt.is_live() || cause == ForcedRestart::AllContainers) {
                     attempt.forced_restart = attempt.forced_restart.max(Some(cause));
                 }
             }
             Observation::ImageFailed { container, reason, message, at } => {
                 let image = &mut self.container(container).image;
-                image.answer(Image::Failed { failures: image.failures() + 1, reason, message, at });
+                image.finish_pull(Image::Failed { failures: image.failures() + 1, reason, message, at });
             }
             Observation::Starting { container, attempt, id } => {
                 let container = self.container(container);
                 container.attempts.entry(attempt).or_insert_with(|| Attempt::starting(id));
-                // The next attempt looks at its image again: the pull policy may be Always, and the image may have been removed.
+                // The next attempt must check its image again: the pull policy may be Always, or
+                // the image may have been removed.
                 container.image = Image::Unknown;
-                container.forget_old();
+                container.prune_history();
             }
             Observation::VolumeMissing { container, message, at } => {
                 let container = self.container(container);
                 container.image = Image::Unknown;
-                container.refuse(FAILED_MOUNT, message, at);
+                container.record_start_failure(FAILED_MOUNT, message, at);
             }
-            Observation::StartRefused { container, attempt, reason, message, at } => {
+            Observation::StartFailed { container, attempt, reason, message, at } => {
                 if let (SANDBOX_CHANGED, Sandbox::Ready { current, .. }) = (reason, &mut self.sandbox) {
                     *current = false;
                 }
                 let container = self.container(container);
-                if container.attempts.get(&attempt).is_some_and(|known| known.state == AttemptState::Starting) {
+                if container.attempts.get(&attempt).is_some_and(|entry| entry.state == AttemptState::Starting) {
                     container.attempts.remove(&attempt);
-                    container.refuse(reason, message, at);
+                    container.record_start_failure(reason, message, at);
                 }
             }
             Observation::State { container, attempt, id, image, image_id, state } => {
-                self.container(container).take_state(attempt, id, image, image_id, state);
+                self.container(container).update_state(attempt, id, image, image_id, state);
             }
             Observation::PostStart { container, attempt, hook } => {
-                if let Some(known) = self.attempt(container, attempt) {
-                    known.post_start = known.post_start.max(hook);
+                if let Some(entry) = self.attempt(container, attempt) {
+                    entry.post_start = entry.post_start.max(hook);
                 }
             }
             Observation::ProbeBegan { container, attempt, kind, at } => {
-                if let Some(known) = self.attempt(container, attempt) {
-                    known.probes.entry(kind).or_default().begin(at);
+                if let Some(entry) = self.attempt(container, attempt) {
+                    entry.probes.entry(kind).or_default().begin(at);
                 }
             }
-            Observation::Probed { container, attempt, kind, answer, thresholds, at } => {
-                if let Some(known) = self.attempt(container, attempt) {
-                    known.probes.entry(kind).or_default().take(answer, thresholds, at);
+            Observation::Probed { container, attempt, kind, result, thresholds, at } => {
+                if let Some(entry) = self.attempt(container, attempt) {
+                    entry.probes.entry(kind).or_default().finish(result, thresholds, at);
                 }
             }
             Observation::Evicted(evicted) => {
@@ -398,11 +405,11 @@ impl Observed {
             Observation::StopBegan { at } => {
                 self.stopping_since.get_or_insert(at);
             }
-            Observation::CutShort => self.cut_short = true,
+            Observation::DeadlineExceeded => self.deadline_exceeded = true,
             Observation::GraceEnds { at } => self.grace_ends_at = Some(at),
             Observation::TerminationBegan { container, attempt, own_grace_seconds, at } => {
-                if let Some(known) = self.attempt(container, attempt) {
-                    known.termination.get_or_insert_with(|| Termination::new(at, own_grace_seconds));
+                if let Some(entry) = self.attempt(container, attempt) {
+                    entry.termination.get_or_insert_with(|| Termination::new(at, own_grace_seconds));
                 }
             }
             Observation::PreStop { container, attempt, hook } => {
@@ -463,7 +470,7 @@ impl Observed {
         self.attempt(container, attempt)?.termination.as_mut()
     }
 
-    /// Attempts that have not ended: being started, or running.
+    /// Returns the attempts that are starting or running.
     pub fn live(&self) -> impl Iterator<Item = (&str, u32, &Attempt)> {
         self.containers.iter().flat_map(|(name, container)| {
             container
@@ -499,9 +506,9 @@ impl Image {
         }
     }
 
-    /// Takes in how a pull ended. That of another image says nothing of the one that is wanted now.
-    fn answer(&mut self, answer: Image) {
-        *self = if matches!(*self, Image::Pulling { stale: true, .. }) { Image::Unknown } else { answer };
+    /// Records the result of a pull, unless the image changed in the meantime.
+    fn finish_pull(&mut self, result: Image) {
+        *self = if matches!(*self, Image::Pulling { stale: true, .. }) { Image::Unknown } else { result };
     }
 }
 
@@ -511,7 +518,7 @@ impl Container {
         self.attempts.last_key_value().filter(|(_, attempt)| attempt.running_since().is_some()).map(|(number, attempt)| (*number, attempt))
     }
 
-    /// The newest attempt that was really made; one whose start has not answered does not count yet.
+    /// Returns the latest attempt whose start has completed.
     pub fn newest(&self) -> Option<(u32, &Attempt)> {
         self.attempts.iter().rev().find(|(_, attempt)| attempt.state != AttemptState::Starting).map(|(number, attempt)| (*number, attempt))
     }
@@ -521,27 +528,27 @@ impl Container {
         self.attempts.range(..number).next_back().map(|(_, attempt)| attempt)
     }
 
-    fn refuse(&mut self, reason: &'static str, message: String, at: Timestamp) {
-        let failures = self.refusal.as_ref().map_or(0, |refusal| refusal.failures) + 1;
-        self.refusal = Some(Refusal { failures, reason, message, at });
+    fn record_start_failure(&mut self, reason: &'static str, message: String, at: Timestamp) {
+        let failures = self.start_failure.as_ref().map_or(0, |start_failure| start_failure.failures) + 1;
+        self.start_failure = Some(StartFailure { failures, reason, message, at });
     }
 
-    fn take_state(&mut self, number: u32, id: String, image: String, image_id: String, state: AttemptState) {
-        let known = self.attempts.entry(number).or_insert_with(|| Attempt::starting(id.clone()));
-        if state.rank() > known.state.rank() {
-            known.state = state;
+    fn update_state(&mut self, number: u32, id: String, image: String, image_id: String, state: AttemptState) {
+        let entry = self.attempts.entry(number).or_insert_with(|| Attempt::starting(id.clone()));
+        if state.rank() > entry.state.rank() {
+            entry.state = state;
         }
-        known.id = id;
+        entry.id = id;
         if !image.is_empty() {
-            known.image = image;
-            known.image_id = image_id;
+            entry.image = image;
+            entry.image_id = image_id;
         }
-        self.refusal = None;
-        self.forget_old();
+        self.start_failure = None;
+        self.prune_history();
     }
 
-    fn forget_old(&mut self) {
-        while self.attempts.len() > ATTEMPTS_REMEMBERED {
+    fn prune_history(&mut self) {
+        while self.attempts.len() > MAX_ATTEMPT_HISTORY {
             self.attempts.pop_first();
         }
     }

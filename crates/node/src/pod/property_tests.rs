@@ -1,4 +1,5 @@
-//! Laws of the Pod machine, checked on random lives of Pods: a small world carries out the actions, fails some, and restarts the agent.
+//! Property tests for the Pod state machine. A simulated node executes its actions, injects
+//! failures and restarts the agent.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,13 +11,13 @@ use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
 use proptest::prelude::*;
 use serde_json::json;
 
-use super::attempt::{AttemptState, Hook};
+use super::attempt::{AttemptState, HookState};
 use super::clock_jump;
 use super::observed::{ImageFailure, Observation, Observed, Sandbox};
 use super::patch::status_patch;
-use super::probe::{Answer, ProbeKind, Thresholds};
+use super::probe::{ProbeResult, ProbeKind, Thresholds};
 use super::record::Record;
-use super::recovery::join;
+use super::recovery::recover;
 use super::spec::{self, Role};
 use super::step::{PodAction, step};
 
@@ -35,36 +36,38 @@ fn exit(code: i32, started_at: Option<Timestamp>, finished_at: Timestamp) -> Exi
     }
 }
 
-/// The API server refuses a status in which a container comes back from an end that its restart policy calls the last.
-fn ends_stay(pod: &Pod, new: &PodStatus) {
+/// Mirrors API validation: a container may not leave a terminated state that is final under its
+/// restart policy.
+fn assert_final_states_kept(pod: &Pod, new: &PodStatus) {
     let policy = pod.spec.as_ref().unwrap().restart_policy.as_deref().unwrap();
     let codes = |status: &PodStatus| -> Vec<Option<i32>> {
-        status.container_statuses.iter().flatten().map(|one| Some(one.state.as_ref()?.terminated.as_ref()?.exit_code)).collect()
+        status.container_statuses.iter().flatten().map(|container| Some(container.state.as_ref()?.terminated.as_ref()?.exit_code)).collect()
     };
     for (before, after) in pod.status.iter().flat_map(codes).zip(codes(new)) {
         let last = before.is_some_and(|code| policy == "Never" || (policy == "OnFailure" && code == 0));
-        assert!(!last || after.is_some(), "a container comes back from its last end: {:?} -> {new:?}", pod.status);
+        assert!(!last || after.is_some(), "container left its final terminated state: {:?} -> {new:?}", pod.status);
     }
 }
 
-/// What the machine and the API server really hold, and what the agent believes.
+/// The real state of the node and the API server, plus the agent's observed state.
 struct World {
     now: Timestamp,
     pod: Option<Pod>,
     observed: Observed,
     sandbox: bool,
-    /// Really made, by container and attempt.
+    /// Containers that were actually created, by name and attempt.
     runs: BTreeMap<(String, u32), ContainerState>,
-    under_way: Vec<PodAction>,
+    in_flight: Vec<PodAction>,
     signalled: BTreeSet<(String, bool)>,
-    ended_as: Option<String>,
-    /// Signals that containers really got: never the polite one twice, whatever happens to the agent in between.
-    polite: BTreeSet<String>,
-    /// Hooks that came to their end, by container id: never twice.
-    hooked: BTreeSet<(String, bool)>,
+    terminal_phase: Option<String>,
+    /// IDs of containers that received their stop signal. Each gets it once, even across agent
+    /// restarts.
+    stop_signalled: BTreeSet<String>,
+    /// Completed hooks as (container ID, is `postStart`). Each completes once.
+    completed_hooks: BTreeSet<(String, bool)>,
 }
 
-/// What the containers of a random Pod have.
+/// The container layout of a generated Pod.
 #[derive(Debug, Clone, Copy, Default)]
 struct Shape {
     containers: usize,
@@ -108,11 +111,11 @@ impl World {
             observed: Observed::new(now),
             sandbox: false,
             runs: BTreeMap::new(),
-            under_way: Vec::new(),
+            in_flight: Vec::new(),
             signalled: BTreeSet::new(),
-            ended_as: None,
-            polite: BTreeSet::new(),
-            hooked: BTreeSet::new(),
+            terminal_phase: None,
+            stop_signalled: BTreeSet::new(),
+            completed_hooks: BTreeSet::new(),
         }
     }
 
@@ -120,7 +123,8 @@ impl World {
         self.runs.iter().any(|((name, _), state)| name == container && matches!(state, ContainerState::Running { .. }))
     }
 
-    /// Asks `step`, checks the laws, marks what begins. Answers with the time to wake.
+    /// Runs `step`, checks the invariants and starts the actions. Returns the requested wake-up
+    /// time.
     fn act(&mut self) -> Option<Timestamp> {
         let mut wake = None;
         clock_jump::adjust(&mut self.observed, self.now);
@@ -128,16 +132,16 @@ impl World {
             match &action {
                 PodAction::WakeAt(time) => {
                     assert!(*time > self.now, "a wake-up in the past would spin");
-                    assert!(time.duration_since(self.now).as_secs() < 3600, "waits for a clock that was set back");
+                    assert!(time.duration_since(self.now).as_secs() < 3600, "wake-up is too far away after a clock jump");
                     wake = Some(*time);
                     continue;
                 }
                 PodAction::StartContainer { container, attempt } => {
-                    let pod = self.pod.as_ref().expect("never a start for a Pod that is gone");
-                    assert!(!spec::is_deleted(pod) && !spec::has_ended(pod), "never a start after deletion or the end");
-                    assert!(!self.is_live(container), "never two live attempts of one container");
-                    assert!(!self.runs.contains_key(&(container.clone(), *attempt)), "no attempt is made twice");
-                    assert!(!self.under_way.contains(&action), "asked for twice");
+                    let pod = self.pod.as_ref().expect("started a container of a removed Pod");
+                    assert!(!spec::is_deleted(pod) && !spec::has_terminated(pod), "started a container of a deleted or finished Pod");
+                    assert!(!self.is_live(container), "two live attempts of one container");
+                    assert!(!self.runs.contains_key(&(container.clone(), *attempt)), "attempt created twice");
+                    assert!(!self.in_flight.contains(&action), "start requested twice");
                     let id = format!("{container}_{attempt}");
                     self.observed.apply(Observation::Starting { container: container.clone(), attempt: *attempt, id });
                 }
@@ -146,7 +150,7 @@ impl World {
                     continue;
                 }
                 PodAction::EndGraceAt(at) => {
-                    assert!(self.observed.grace_ends_at.is_none_or(|before| *at < before), "a grace period never gets longer");
+                    assert!(self.observed.grace_ends_at.is_none_or(|before| *at < before), "grace period was extended");
                     self.observed.apply(Observation::GraceEnds { at: *at });
                     continue;
                 }
@@ -156,11 +160,11 @@ impl World {
                     continue;
                 }
                 PodAction::RunPostStart { container, attempt, .. } => {
-                    assert!(self.is_live(container), "a hook of a container that does not run");
-                    self.observed.apply(Observation::PostStart { container: container.clone(), attempt: *attempt, hook: Hook::Running });
+                    assert!(self.is_live(container), "hook requested for a stopped container");
+                    self.observed.apply(Observation::PostStart { container: container.clone(), attempt: *attempt, hook: HookState::Running });
                 }
                 PodAction::RunPreStop { container, attempt, .. } => {
-                    self.observed.apply(Observation::PreStop { container: container.clone(), attempt: *attempt, hook: Hook::Running });
+                    self.observed.apply(Observation::PreStop { container: container.clone(), attempt: *attempt, hook: HookState::Running });
                 }
                 PodAction::Probe { container, attempt, kind, .. } => {
                     let (container, attempt, kind) = (container.clone(), *attempt, *kind);
@@ -177,15 +181,15 @@ impl World {
                     }
                     // Checked at the decision: the clock may be set back before the signal arrives.
                     if !kill {
-                        self.sidecars_wait(container);
+                        self.assert_sidecar_order(container);
                     }
                 }
-                // One write at a time, as the worker's gates have it.
-                PodAction::UpdateStatus(_) if self.under_way.iter().any(|other| matches!(other, PodAction::UpdateStatus(_))) => continue,
-                PodAction::FinalDelete if self.under_way.contains(&action) => continue,
+                // Like the worker, allow one write at a time.
+                PodAction::UpdateStatus(_) if self.in_flight.iter().any(|other| matches!(other, PodAction::UpdateStatus(_))) => continue,
+                PodAction::FinalDelete if self.in_flight.contains(&action) => continue,
                 _ => {}
             }
-            self.under_way.push(action);
+            self.in_flight.push(action);
         }
         for action in step(self.pod.as_ref(), &self.observed, self.now) {
             let gated = matches!(
@@ -196,101 +200,101 @@ impl World {
                     | PodAction::Terminate { .. }
                     | PodAction::Kill { .. }
             );
-            assert!(gated, "asked again for what is under way: {action:?}");
+            assert!(gated, "in-flight action requested again: {action:?}");
         }
         wake
     }
 
-    /// Ends one thing that is under way.
-    fn complete(&mut self, index: usize, works: bool) {
-        if self.under_way.is_empty() {
+    /// Completes one in-flight action.
+    fn complete(&mut self, index: usize, succeeds: bool) {
+        if self.in_flight.is_empty() {
             return;
         }
-        let action = self.under_way.remove(index % self.under_way.len());
+        let action = self.in_flight.remove(index % self.in_flight.len());
         let at = self.now;
         match action {
-            PodAction::CreateSandbox if works => {
+            PodAction::CreateSandbox if succeeds => {
                 self.sandbox = true;
                 self.observed.apply(Observation::SandboxReady { ip: Some("10.0.0.1".into()), created_at: at });
             }
             PodAction::CreateSandbox => self.observed.apply(Observation::SandboxFailed { message: "no".into(), at }),
-            PodAction::RemoveSandbox if works => {
+            PodAction::RemoveSandbox if succeeds => {
                 self.sandbox = false;
                 self.observed.apply(Observation::SandboxRemoved);
                 let live: Vec<(String, u32)> = self.runs.keys().cloned().collect();
                 for (container, attempt) in live {
-                    self.end(&container, attempt, 137);
+                    self.exit_container(&container, attempt, 137);
                 }
             }
             PodAction::RemoveSandbox => self.observed.apply(Observation::SandboxRemoveFailed { at }),
-            PodAction::PullImage { container } if works => self.observed.apply(Observation::ImageReady { container }),
+            PodAction::PullImage { container } if succeeds => self.observed.apply(Observation::ImageReady { container }),
             PodAction::PullImage { container } if index.is_multiple_of(2) => {
                 self.observed.apply(Observation::VolumeMissing { container, message: "no".into(), at });
             }
             PodAction::PullImage { container } => {
                 self.observed.apply(Observation::ImageFailed { container, reason: ImageFailure::Pull, message: "no".into(), at });
             }
-            PodAction::StartContainer { container, attempt } if works => {
+            PodAction::StartContainer { container, attempt } if succeeds => {
                 assert!(self.sandbox, "a container needs a sandbox");
-                assert!(!self.is_live(&container), "never two live attempts of one container");
+                assert!(!self.is_live(&container), "two live attempts of one container");
                 let state = ContainerState::Running { started_at: at };
-                assert!(self.runs.insert((container.clone(), attempt), state.clone()).is_none(), "no attempt runs twice");
-                self.tell(&container, attempt, state);
+                assert!(self.runs.insert((container.clone(), attempt), state.clone()).is_none(), "attempt ran twice");
+                self.observe_state(&container, attempt, state);
             }
             PodAction::StartContainer { container, attempt } => {
                 let (reason, message) =
-                    if index.is_multiple_of(2) { ("CreateContainerError", "no") } else { (super::observed::WITHDRAWN, "") };
-                self.observed.apply(Observation::StartRefused { container, attempt, reason, message: message.into(), at });
+                    if index.is_multiple_of(2) { ("CreateContainerError", "no") } else { (super::observed::CANCELLED, "") };
+                self.observed.apply(Observation::StartFailed { container, attempt, reason, message: message.into(), at });
             }
             PodAction::RunPostStart { container, attempt, id } => {
-                let hook = if works { Hook::Done } else { Hook::Failed };
+                let hook = if succeeds { HookState::Done } else { HookState::Failed };
                 if self.is_live(&container) {
-                    assert!(self.hooked.insert((id, true)), "a hook that came to its end is not run again");
+                    assert!(self.completed_hooks.insert((id, true)), "completed hook ran again");
                 }
                 self.observed.apply(Observation::PostStart { container, attempt, hook });
             }
             PodAction::RunPreStop { container, attempt, id } => {
-                let hook = if works { Hook::Done } else { Hook::Failed };
-                assert!(self.hooked.insert((id, false)), "a hook that came to its end is not run again");
+                let hook = if succeeds { HookState::Done } else { HookState::Failed };
+                assert!(self.completed_hooks.insert((id, false)), "completed hook ran again");
                 self.observed.apply(Observation::PreStop { container, attempt, hook });
             }
             PodAction::Probe { container, attempt, kind, .. } => {
-                let answer = if works { Answer::Success } else { Answer::Failure };
+                let result = if succeeds { ProbeResult::Success } else { ProbeResult::Failure };
                 let failure = if kind == ProbeKind::Startup { 2 } else { 1 };
                 let thresholds = Thresholds { success: 1, failure };
-                self.observed.apply(Observation::Probed { container, attempt, kind, answer, thresholds, at });
+                self.observed.apply(Observation::Probed { container, attempt, kind, result, thresholds, at });
             }
             PodAction::Terminate { container, attempt, id } => {
-                assert!(self.polite.insert(id), "the polite signal is given once");
+                assert!(self.stop_signalled.insert(id), "stop signal sent twice");
                 self.observed.apply(Observation::TerminateSent { container: container.clone(), attempt, at });
-                if works {
-                    // Some programs call that a good end.
-                    self.end(&container, attempt, if index.is_multiple_of(2) { 143 } else { 0 });
+                if succeeds {
+                    // Some processes exit with 0 on SIGTERM.
+                    self.exit_container(&container, attempt, if index.is_multiple_of(2) { 143 } else { 0 });
                 }
             }
             PodAction::Kill { container, attempt, .. } => {
                 self.observed.apply(Observation::KillSent { container: container.clone(), attempt, at });
-                self.end(&container, attempt, 137);
+                self.exit_container(&container, attempt, 137);
             }
             PodAction::UpdateStatus(status) => {
-                if let Some(pod) = self.pod.as_mut().filter(|_| works) {
-                    ends_stay(pod, &status);
+                if let Some(pod) = self.pod.as_mut().filter(|_| succeeds) {
+                    assert_final_states_kept(pod, &status);
                     assert!(!serde_json::json!(status).to_string().contains(r#""message":"""#), "the server would drop it: {status:?}");
                     pod.status = Some(*status.clone());
                     assert_eq!(status_patch(pod, &status), None, "a written status is not written again");
                     let phase = spec::phase(pod).to_owned();
-                    if let Some(before) = &self.ended_as {
+                    if let Some(before) = &self.terminal_phase {
                         assert_eq!(*before, phase, "a terminal phase is final");
                     }
-                    if spec::has_ended(pod) {
+                    if spec::has_terminated(pod) {
                         assert!(!self.runs.values().any(|state| matches!(state, ContainerState::Running { .. })), "terminal while running");
-                        self.ended_as = Some(phase);
+                        self.terminal_phase = Some(phase);
                     }
                 }
             }
-            PodAction::FinalDelete if works => {
-                assert!(!self.sandbox, "the object goes last");
-                assert!(self.ended_as.is_some(), "a Pod is terminal before it is removed");
+            PodAction::FinalDelete if succeeds => {
+                assert!(!self.sandbox, "Pod deleted before its sandbox was removed");
+                assert!(self.terminal_phase.is_some(), "a Pod is terminal before it is removed");
                 self.pod = None;
                 self.observed.apply(Observation::FinalDeleteDone);
             }
@@ -298,8 +302,9 @@ impl World {
         }
     }
 
-    /// A sidecar of a stopping Pod is asked to end after the others, unless time is over.
-    fn sidecars_wait(&self, container: &str) {
+    /// Asserts that a sidecar is signalled only after the other containers exit, unless the grace
+    /// period has expired.
+    fn assert_sidecar_order(&self, container: &str) {
         let (Some(_), Some(deadline)) = (&self.pod, self.observed.grace_ends_at) else { return };
         let Some((_, attempt)) = self.observed.containers[container].running() else { return };
         let alone = attempt.termination.as_ref().is_some_and(|termination| termination.own_grace_seconds.is_some());
@@ -307,33 +312,33 @@ impl World {
             let others = |((name, _), state): (&(String, u32), &ContainerState)| {
                 matches!(state, ContainerState::Running { .. }) && (!name.starts_with('s') || name.as_str() > container)
             };
-            assert!(!self.runs.iter().any(others), "{container} was asked to end too early");
+            assert!(!self.runs.iter().any(others), "{container} was signalled too early");
         }
     }
 
-    fn end(&mut self, container: &str, attempt: u32, code: i32) {
+    fn exit_container(&mut self, container: &str, attempt: u32, code: i32) {
         let Some(state) = self.runs.get_mut(&(container.to_owned(), attempt)) else { return };
         if let ContainerState::Running { started_at } = *state {
             *state = ContainerState::Exited(exit(code, Some(started_at), self.now));
             let state = state.clone();
-            self.tell(container, attempt, state);
+            self.observe_state(container, attempt, state);
         }
     }
 
-    /// Something runs that is no sidecar.
-    fn ends_by_itself(&self) -> bool {
+    /// Returns `true` if a non-sidecar container is running.
+    fn has_running_workload(&self) -> bool {
         self.runs.iter().any(|((name, _), state)| !name.starts_with('s') && matches!(state, ContainerState::Running { .. }))
     }
 
-    fn end_some(&mut self, index: usize, code: i32) {
+    fn exit_nth(&mut self, index: usize, code: i32) {
         let live: Vec<(String, u32)> =
             self.runs.iter().filter(|(_, state)| matches!(state, ContainerState::Running { .. })).map(|(key, _)| key.clone()).collect();
         if let Some((container, attempt)) = live.get(index % live.len().max(1)).cloned() {
-            self.end(&container, attempt, code);
+            self.exit_container(&container, attempt, code);
         }
     }
 
-    fn tell(&mut self, container: &str, attempt: u32, state: ContainerState) {
+    fn observe_state(&mut self, container: &str, attempt: u32, state: ContainerState) {
         let (container, id) = (container.to_owned(), format!("{container}_{attempt}"));
         self.observed.apply(Observation::State {
             container,
@@ -355,9 +360,9 @@ impl World {
         }
     }
 
-    /// The agent forgets everything but what is on disk; starts that were under way may or may not have happened.
+    /// Drops all state that is not on disk. In-flight starts may or may not have taken effect.
     fn restart_agent(&mut self) {
-        for action in std::mem::take(&mut self.under_way) {
+        for action in std::mem::take(&mut self.in_flight) {
             if let PodAction::StartContainer { container, attempt } = action
                 && attempt % 2 == 0
                 && self.sandbox
@@ -380,35 +385,35 @@ impl World {
                 .collect(),
         });
         self.signalled.clear();
-        let record = Record::of(&self.observed);
-        let kept: Record = serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
-        assert_eq!(kept, record);
-        self.observed = join(self.pod.as_ref(), on_disk.as_ref(), &kept, self.now);
+        let record = Record::from_observed(&self.observed);
+        let restored: Record = serde_json::from_value(serde_json::to_value(&record).unwrap()).unwrap();
+        assert_eq!(restored, record);
+        self.observed = recover(self.pod.as_ref(), on_disk.as_ref(), &restored, self.now);
     }
 
-    fn pass(&mut self, seconds: i64) {
+    fn advance(&mut self, seconds: i64) {
         self.now = self.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap();
     }
 }
 
 #[derive(Debug, Clone)]
 enum Event {
-    Complete { index: usize, works: bool },
-    End { index: usize, code: i32 },
+    Complete { index: usize, succeeds: bool },
+    Exit { index: usize, code: i32 },
     Delete { grace: i64 },
-    Gone,
-    Pass(i64),
+    ForceDelete,
+    Advance(i64),
     RestartAgent,
 }
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        12 => (0..8_usize, prop::bool::weighted(0.8)).prop_map(|(index, works)| Event::Complete { index, works }),
-        4 => (0..4_usize, prop_oneof![Just(0), Just(1), Just(137)]).prop_map(|(index, code)| Event::End { index, code }),
+        12 => (0..8_usize, prop::bool::weighted(0.8)).prop_map(|(index, succeeds)| Event::Complete { index, succeeds }),
+        4 => (0..4_usize, prop_oneof![Just(0), Just(1), Just(137)]).prop_map(|(index, code)| Event::Exit { index, code }),
         1 => (0..40_i64).prop_map(|grace| Event::Delete { grace }),
-        1 => Just(Event::Gone),
-        4 => (1..400_i64).prop_map(Event::Pass),
-        1 => Just(Event::Pass(-YEAR)),
+        1 => Just(Event::ForceDelete),
+        4 => (1..400_i64).prop_map(Event::Advance),
+        1 => Just(Event::Advance(-YEAR)),
         1 => Just(Event::RestartAgent),
     ]
 }
@@ -417,38 +422,39 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn laws_hold_in_every_life(
+    fn invariants_hold_for_random_events(
         policy in prop_oneof![Just("Never"), Just("OnFailure"), Just("Always")],
         (containers, init, sidecars) in (1..4_usize, 0..3_usize, 0..3_usize),
         (hooks, probes) in any::<(bool, bool)>(),
         deadline in prop::option::of(1..2000_i64),
         events in prop::collection::vec(event(), 0..240),
-        // Until this event nobody deletes the Pod: else few lives would last until a probe fails or a container runs again.
-        spared in 0..240_usize,
+        // Deletions before this event are skipped, so that enough runs reach probe failures and
+        // restarts.
+        first_delete in 0..240_usize,
         forced in prop::bool::weighted(0.2),
     ) {
         let mut world = World::new(policy, Shape { containers, init, sidecars, hooks, probes }, deadline);
         world.act();
         for (number, event) in events.into_iter().enumerate() {
             match event {
-                Event::Delete { .. } | Event::Gone if number < spared => {}
-                Event::Complete { index, works } => world.complete(index, works),
-                Event::End { index, code } => world.end_some(index, code),
+                Event::Delete { .. } | Event::ForceDelete if number < first_delete => {}
+                Event::Complete { index, succeeds } => world.complete(index, succeeds),
+                Event::Exit { index, code } => world.exit_nth(index, code),
                 Event::Delete { grace } => world.delete(grace),
-                Event::Gone if forced => world.pod = None,
-                Event::Gone => {}
-                // A deadline goes by the clock: it may be over, and then not any more.
-                Event::Pass(..0) if deadline.is_some() => {}
-                Event::Pass(seconds) => world.pass(seconds),
+                Event::ForceDelete if forced => world.pod = None,
+                Event::ForceDelete => {}
+                // Skip backward jumps: they could undo an expired deadline.
+                Event::Advance(..0) if deadline.is_some() => {}
+                Event::Advance(seconds) => world.advance(seconds),
                 Event::RestartAgent => world.restart_agent(),
             }
             world.act();
         }
-        // From here on everything works: a deleted Pod must go, with all that belongs to it.
+        // From here on every action succeeds, so the deleted Pod must be cleaned up completely.
         world.delete(30);
         for _ in 0..600 {
             let wake = world.act();
-            if !world.under_way.is_empty() {
+            if !world.in_flight.is_empty() {
                 world.complete(0, true);
             } else if let Some(wake) = wake {
                 world.now = wake;
@@ -462,29 +468,29 @@ proptest! {
     }
 
     #[test]
-    fn a_pod_that_is_left_alone_ends(containers in 1..4_usize, init in 0..3_usize, sidecars in 0..3_usize, codes in prop::collection::vec(0..2_i32, 12), never: bool) {
+    fn undisturbed_pod_finishes(containers in 1..4_usize, init in 0..3_usize, sidecars in 0..3_usize, codes in prop::collection::vec(0..2_i32, 12), never: bool) {
         let shape = Shape { containers, init, sidecars, ..Shape::default() };
         let mut world = World::new(if never { "Never" } else { "OnFailure" }, shape, None);
         let mut codes = codes.into_iter();
         for _ in 0..400 {
             let wake = world.act();
-            if !world.under_way.is_empty() {
+            if !world.in_flight.is_empty() {
                 world.complete(0, true);
-            } else if world.ends_by_itself() {
-                world.end_some(0, codes.next().unwrap_or(0));
+            } else if world.has_running_workload() {
+                world.exit_nth(0, codes.next().unwrap_or(0));
             } else if let Some(wake) = wake {
                 world.now = wake;
             } else {
                 break;
             }
         }
-        prop_assert!(world.ended_as.is_some(), "terminal");
+        prop_assert!(world.terminal_phase.is_some(), "terminal");
         prop_assert!(!world.sandbox, "its network and cgroups are released");
-        prop_assert!(never || world.ended_as.as_deref() == Some("Succeeded"));
+        prop_assert!(never || world.terminal_phase.as_deref() == Some("Succeeded"));
     }
 
     #[test]
-    fn observations_of_runs_are_order_free(
+    fn state_observations_commute(
         states in prop::collection::vec((0..2_usize, 0..3_u32, 0..3_u8), 1..12),
         order in prop::collection::vec(any::<u32>(), 12),
     ) {

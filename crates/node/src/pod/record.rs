@@ -1,7 +1,8 @@
-//! What of a Pod's life must survive the agent and is written nowhere else: hooks that have run, terminations that are under way,
-//! and exits that the runtime loses with a reboot or a recreated sandbox.
+//! The Pod state that must survive an agent restart and that neither the runtime nor the API
+//! stores.
 //!
-//! In: `Observed`. Out: a value to keep on disk, and back into `Observed`. Never: what the runtime or the API remembers anyway; I/O.
+//! It covers completed hooks, terminations in progress, and exits that the runtime loses on a
+//! reboot or when the sandbox is recreated.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +10,23 @@ use jiff::Timestamp;
 use piecework_runtime::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::attempt::{Attempt, AttemptState, Hook, Termination};
+use super::attempt::{Attempt, AttemptState, HookState, Termination};
 use super::forced_restart::ForcedRestart;
-use super::observed::{Evicted, Observation, Observed, Volumes};
+use super::observed::{PodEviction, Observation, Observed, VolumeState};
 
-/// Of one Pod; empty for most.
+/// The persistent state of one Pod. Empty for most Pods.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stopping_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     grace_ends_at: Option<Timestamp>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    cut_short: bool,
+    #[serde(rename = "cut_short", default, skip_serializing_if = "std::ops::Not::not")]
+    deadline_exceeded: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     evicted: Option<String>,
-    /// That was for a limit of its own. Agents that did not write this took every eviction for a disruption.
+    /// The Pod was evicted for exceeding its own limit. If absent, the eviction counts as a
+    /// disruption.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     over_own_limit: bool,
     /// By container and attempt.
@@ -35,7 +37,7 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct AttemptRecord {
     #[serde(default)]
-    post_start: Hook,
+    post_start: HookState,
     #[serde(default)]
     termination: Option<Termination>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,7 +58,7 @@ struct Checkpoint {
 }
 
 impl Checkpoint {
-    fn of(attempt: &Attempt) -> Option<Self> {
+    fn from_attempt(attempt: &Attempt) -> Option<Self> {
         Some(Checkpoint {
             sandbox_created_at: attempt.sandbox_created_at?,
             interrupted: attempt.interrupted,
@@ -74,7 +76,7 @@ impl Checkpoint {
             // A CRI runtime removes containers together with their sandbox.
             observed.apply(Observation::State { container: container.to_owned(), attempt: number, id, image, image_id, state });
         }
-        let Some(attempt) = observed.containers.get_mut(container).and_then(|known| known.attempts.get_mut(&number)) else { return };
+        let Some(attempt) = observed.containers.get_mut(container).and_then(|entry| entry.attempts.get_mut(&number)) else { return };
         attempt.sandbox_created_at = Some(sandbox_created_at);
         attempt.interrupted = interrupted;
         if let Some(state) = exited {
@@ -85,30 +87,31 @@ impl Checkpoint {
 }
 
 impl Record {
-    pub fn of(observed: &Observed) -> Self {
+    /// Extracts the persistent part of `observed`.
+    pub fn from_observed(observed: &Observed) -> Self {
         let evicted = observed.evicted.as_ref();
         // A Pod that resumes after the reboot must not inherit an expired grace period.
         let keep_grace = observed.shutdown_grace.is_none();
         let mut record = Record {
             stopping_since: observed.stopping_since.filter(|_| keep_grace),
             grace_ends_at: observed.grace_ends_at.filter(|_| keep_grace),
-            cut_short: observed.cut_short,
+            deadline_exceeded: observed.deadline_exceeded,
             evicted: evicted.map(|evicted| evicted.message.clone()),
             over_own_limit: evicted.is_some_and(|evicted| !evicted.by_pressure),
             attempts: BTreeMap::new(),
         };
         for (name, container) in &observed.containers {
             for (number, attempt) in &container.attempts {
-                let checkpoint = Checkpoint::of(attempt);
-                if attempt.post_start.is_over() || attempt.termination.is_some() || attempt.forced_restart.is_some() || checkpoint.is_some()
+                let checkpoint = Checkpoint::from_attempt(attempt);
+                if attempt.post_start.is_finished() || attempt.termination.is_some() || attempt.forced_restart.is_some() || checkpoint.is_some()
                 {
-                    let known = AttemptRecord {
+                    let entry = AttemptRecord {
                         post_start: attempt.post_start,
                         termination: attempt.termination.clone(),
                         forced_restart: attempt.forced_restart,
                         checkpoint,
                     };
-                    record.attempts.entry(name.clone()).or_default().insert(*number, known);
+                    record.attempts.entry(name.clone()).or_default().insert(*number, entry);
                 }
             }
         }
@@ -124,30 +127,31 @@ impl Record {
         *self == Record::default()
     }
 
-    /// A hook that was running when the agent went is run again: whether it came to its end is not known.
+    /// Restores the record into `observed`. Hooks that were running are run again, since their
+    /// result is unknown.
     pub fn restore(&self, observed: &mut Observed) {
         observed.stopping_since = self.stopping_since;
         observed.grace_ends_at = self.grace_ends_at;
-        observed.cut_short = self.cut_short;
-        observed.evicted = self.evicted.clone().map(|message| Evicted { message, by_pressure: !self.over_own_limit });
-        observed.volumes = if self.evicted.is_some() { Volumes::Unwanted } else { Volumes::Kept };
+        observed.deadline_exceeded = self.deadline_exceeded;
+        observed.evicted = self.evicted.clone().map(|message| PodEviction { message, by_pressure: !self.over_own_limit });
+        observed.volumes = if self.evicted.is_some() { VolumeState::RemovalRequested } else { VolumeState::Kept };
         for (name, attempts) in &self.attempts {
-            for (number, known) in attempts {
-                if let Some(checkpoint) = &known.checkpoint {
+            for (number, entry) in attempts {
+                if let Some(checkpoint) = &entry.checkpoint {
                     checkpoint.restore(observed, name, *number);
                 }
                 let Some(container) = observed.containers.get_mut(name) else { continue };
                 let Some(attempt) = container.attempts.get_mut(number) else { continue };
-                attempt.forced_restart = known.forced_restart;
-                attempt.post_start = over(known.post_start);
-                attempt.termination = known.termination.clone().map(|known| Termination { pre_stop: over(known.pre_stop), ..known });
+                attempt.forced_restart = entry.forced_restart;
+                attempt.post_start = reset_if_unfinished(entry.post_start);
+                attempt.termination = entry.termination.clone().map(|entry| Termination { pre_stop: reset_if_unfinished(entry.pre_stop), ..entry });
             }
         }
     }
 }
 
-fn over(hook: Hook) -> Hook {
-    if hook.is_over() { hook } else { Hook::Due }
+fn reset_if_unfinished(hook: HookState) -> HookState {
+    if hook.is_finished() { hook } else { HookState::Due }
 }
 
 #[cfg(test)]
@@ -158,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn why_a_pod_was_evicted_is_remembered() {
+    fn eviction_reason_round_trips() {
         let restored = |record: &Record| {
             let mut observed = Observed::new(Timestamp::UNIX_EPOCH);
             record.restore(&mut observed);
@@ -166,11 +170,11 @@ mod tests {
         };
         for by_pressure in [true, false] {
             let mut observed = restored(&Record::default());
-            observed.evicted = Some(Evicted { message: "m".into(), by_pressure });
-            let kept: Record = serde_json::from_value(serde_json::to_value(Record::of(&observed)).unwrap()).unwrap();
-            assert_eq!(restored(&kept).evicted, observed.evicted);
+            observed.evicted = Some(PodEviction { message: "m".into(), by_pressure });
+            let decoded: Record = serde_json::from_value(serde_json::to_value(Record::from_observed(&observed)).unwrap()).unwrap();
+            assert_eq!(restored(&decoded).evicted, observed.evicted);
         }
         let older: Record = serde_json::from_value(json!({"evicted": "m", "attempts": {}})).unwrap();
-        assert_eq!(restored(&older).evicted, Some(Evicted { message: "m".into(), by_pressure: true }));
+        assert_eq!(restored(&older).evicted, Some(PodEviction { message: "m".into(), by_pressure: true }));
     }
 }

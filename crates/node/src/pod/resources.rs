@@ -1,38 +1,39 @@
-//! Requests and limits as cgroup values; the Pod's quality of service class (API reference, ResourceRequirements).
-//!
-//! In: the resources of containers. Out: `Resources` for a container and for the whole Pod.
-//! Never: a limit that nobody asked for, except the number of processes of a Pod.
+//! Converts resource requests and limits to cgroup values and computes the QoS class (API
+//! reference, ResourceRequirements). The only implicit limit is the per-Pod PID limit.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use piecework_api::quality_of_service::{Asked, QualityOfService};
+use piecework_api::quality_of_service::{RequestAndLimit, QualityOfService};
 use piecework_api::quantity::Quantity;
 use piecework_runtime::Resources;
 
 use super::spec::{Role, all_containers, init_containers, init_role};
 use crate::limits::POD_PIDS_LIMIT;
 
-/// cgroup v1 `cpu.shares` of one CPU, and the least the kernel takes.
+/// cgroup v1 `cpu.shares` for one CPU.
 const SHARES_PER_CPU: i64 = 1024;
-const LEAST_SHARES: i64 = 2;
-/// CFS period of the quota: 100 ms; a thousandth of a CPU is 100 µs of it. The kernel takes no quota below 1 ms.
+/// The kernel's minimum for `cpu.shares`.
+const MIN_SHARES: i64 = 2;
+/// One millicore is 100 µs of the 100 ms CFS period.
 const QUOTA_MICROS_PER_MILLI: i64 = 100;
-const LEAST_QUOTA_MICROS: i64 = 1000;
-/// Nor one above this, as that of `500M` where `500m` was meant.
-const MOST_QUOTA_MICROS: i64 = (1 << 44) - 1;
-/// The PriorityClass of Pods without which a node does not work.
+/// The kernel's minimum CFS quota.
+const MIN_QUOTA_MICROS: i64 = 1000;
+/// The kernel's maximum CFS quota. A typo such as `500M` for `500m` exceeds it.
+const MAX_QUOTA_MICROS: i64 = (1 << 44) - 1;
+/// The PriorityClass of node-critical Pods.
 const NODE_CRITICAL: &str = "system-node-critical";
-/// `oom_score_adj` of containers that die last.
-const LAST_OOM_SCORE: i32 = -997;
+/// `oom_score_adj` of containers that are OOM-killed last.
+const GUARANTEED_OOM_SCORE: i32 = -997;
 
-/// One resource of one list; an unreadable quantity counts as absent (the API server refuses them).
+/// Returns one quantity from a resource list. Invalid quantities, which the API server rejects,
+/// count as absent.
 pub fn amount(list: Option<&BTreeMap<String, ApiQuantity>>, name: &str) -> Option<Quantity> {
     list?.get(name).and_then(|quantity| Quantity::parse(&quantity.0).ok())
 }
 
-/// What a container asks for; a limit stands in for a missing request, as API defaulting does.
+/// Returns the request, defaulting to the limit as the API does.
 fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
     let resources = resources?;
     amount(resources.requests.as_ref(), name).or_else(|| amount(resources.limits.as_ref(), name))
@@ -42,23 +43,24 @@ fn limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantit
     amount(resources?.limits.as_ref(), name)
 }
 
-/// Zero is no limit.
-fn real_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
+/// Returns the limit, treating zero as unlimited.
+fn nonzero_limit(resources: Option<&ResourceRequirements>, name: &str) -> Option<Quantity> {
     limit(resources, name).filter(|limit| limit.nano > 0)
 }
 
-/// A container's own limit or its Pod's, whichever is less: programs look in their own cgroup to learn how much they have.
-pub fn limit_of(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
-    [&container.resources, &spec.resources].into_iter().filter_map(|resources| real_limit(resources.as_ref(), name)).min()
+/// Returns the lower of the container's and the Pod's limit, because applications read their own
+/// cgroup to size themselves.
+pub fn effective_limit(spec: &PodSpec, container: &Container, name: &str) -> Option<Quantity> {
+    [&container.resources, &spec.resources].into_iter().filter_map(|resources| nonzero_limit(resources.as_ref(), name)).min()
 }
 
-/// The class of a Pod, by what it or all its containers ask for.
+/// Computes the QoS class from the Pod-level or container resources.
 pub fn quality_of_service(spec: &PodSpec) -> QualityOfService {
-    let asked = |resources: Option<&ResourceRequirements>| {
+    let requested = |resources: Option<&ResourceRequirements>| {
         let requests = resources.and_then(|resources| resources.requests.as_ref());
-        ["cpu", "memory"].map(|name| Asked { request: amount(requests, name), limit: limit(resources, name) })
+        ["cpu", "memory"].map(|name| RequestAndLimit { request: amount(requests, name), limit: limit(resources, name) })
     };
-    QualityOfService::of(asked(spec.resources.as_ref()), all_containers(spec).flat_map(|container| asked(container.resources.as_ref())))
+    QualityOfService::from_resources(requested(spec.resources.as_ref()), all_containers(spec).flat_map(|container| requested(container.resources.as_ref())))
 }
 
 /// The cgroup values of one container. `node_memory_bytes` scales the OOM score of Burstable Pods.
@@ -66,19 +68,20 @@ pub fn container_resources(spec: &PodSpec, container: &Container, node_memory_by
     let resources = container.resources.as_ref();
     Resources {
         cpu_shares: Some(shares(request(resources, "cpu").map_or(0, |quantity| quantity.milli()))),
-        cpu_quota_micros: limit_of(spec, container, "cpu").map(|quantity| quota(quantity.milli())),
-        memory_limit_bytes: limit_of(spec, container, "memory").map(|quantity| quantity.value()),
+        cpu_quota_micros: effective_limit(spec, container, "cpu").map(|quantity| quota(quantity.milli())),
+        memory_limit_bytes: effective_limit(spec, container, "memory").map(|quantity| quantity.value()),
         pids_limit: None,
         oom_score_adj: Some(container_oom_score(spec, container, node_memory_bytes)),
     }
 }
 
-/// What the containers of a Pod come to: its app containers and sidecars together, or an init container beside the sidecars before it,
-/// whichever is more. `None`: `of` has no answer for one of them.
-pub fn peak(spec: &PodSpec, of: impl Fn(&Container) -> Option<i64>) -> Option<i64> {
+/// Returns the Pod's effective total of `value_of`: the larger of all app containers plus sidecars,
+/// and any init container plus the sidecars before it. Returns `None` if `value_of` does for any
+/// container.
+pub fn peak(spec: &PodSpec, value_of: impl Fn(&Container) -> Option<i64>) -> Option<i64> {
     let (mut sidecars, mut peak): (i64, i64) = (0, 0);
     for container in init_containers(spec) {
-        let own = sidecars.saturating_add(of(container)?);
+        let own = sidecars.saturating_add(value_of(container)?);
         peak = peak.max(own);
         if init_role(container) == Role::Sidecar {
             sidecars = own;
@@ -86,27 +89,28 @@ pub fn peak(spec: &PodSpec, of: impl Fn(&Container) -> Option<i64>) -> Option<i6
     }
     let mut sum = sidecars;
     for container in &spec.containers {
-        sum = sum.saturating_add(of(container)?);
+        sum = sum.saturating_add(value_of(container)?);
     }
     Some(sum.max(peak))
 }
 
-/// The cgroup values of the whole Pod; limited if it says so itself, or every container does.
+/// Computes the Pod's cgroup values. A resource is limited if the Pod or every container sets a
+/// limit.
 pub fn pod_resources(spec: &PodSpec) -> Resources {
-    let most = |name: &str, unit: fn(Quantity) -> i64| {
-        let own = real_limit(spec.resources.as_ref(), name).map(unit);
-        own.or_else(|| peak(spec, |container| real_limit(container.resources.as_ref(), name).map(unit)))
+    let pod_limit = |name: &str, unit: fn(Quantity) -> i64| {
+        let own = nonzero_limit(spec.resources.as_ref(), name).map(unit);
+        own.or_else(|| peak(spec, |container| nonzero_limit(container.resources.as_ref(), name).map(unit)))
     };
     Resources {
         cpu_shares: Some(shares(pod_requests(spec).cpu_millis)),
-        cpu_quota_micros: most("cpu", |limit| limit.milli()).map(quota),
-        memory_limit_bytes: most("memory", |limit| limit.value()),
+        cpu_quota_micros: pod_limit("cpu", |limit| limit.milli()).map(quota),
+        memory_limit_bytes: pod_limit("memory", |limit| limit.value()),
         pids_limit: Some(POD_PIDS_LIMIT),
         oom_score_adj: None,
     }
 }
 
-/// What a Pod asks for together.
+/// The total resource requests of a Pod.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Requests {
     pub cpu_millis: i64,
@@ -131,7 +135,7 @@ impl Requests {
         }
     }
 
-    fn most(self, other: Self) -> Self {
+    fn max(self, other: Self) -> Self {
         Requests {
             cpu_millis: self.cpu_millis.max(other.cpu_millis),
             memory_bytes: self.memory_bytes.max(other.memory_bytes),
@@ -140,67 +144,69 @@ impl Requests {
     }
 }
 
-/// The requests of the whole Pod: its own, or else its containers'.
+/// Returns the Pod-level requests, falling back to the total of its containers.
 pub fn pod_requests(spec: &PodSpec) -> Requests {
-    let (own, together) = (|name| request(spec.resources.as_ref(), name), container_requests(spec));
+    let (own, total) = (|name| request(spec.resources.as_ref(), name), container_requests(spec));
     Requests {
-        cpu_millis: own("cpu").map_or(together.cpu_millis, |own| own.milli()),
-        memory_bytes: own("memory").map_or(together.memory_bytes, |own| own.value()),
-        ..together
+        cpu_millis: own("cpu").map_or(total.cpu_millis, |own| own.milli()),
+        memory_bytes: own("memory").map_or(total.memory_bytes, |own| own.value()),
+        ..total
     }
 }
 
-/// By the rule of `peak`.
+/// Totals the container requests in the same way as [`peak`].
 fn container_requests(spec: &PodSpec) -> Requests {
-    let of = |container: &Container| {
-        let asked = |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
+    let value_of = |container: &Container| {
+        let requested = |name: &str| request(container.resources.as_ref(), name).unwrap_or_default();
         Requests {
-            cpu_millis: asked("cpu").milli(),
-            memory_bytes: asked("memory").value(),
-            storage_bytes: asked("ephemeral-storage").value(),
+            cpu_millis: requested("cpu").milli(),
+            memory_bytes: requested("memory").value(),
+            storage_bytes: requested("ephemeral-storage").value(),
         }
     };
     let (mut sidecars, mut peak) = (Requests::default(), Requests::default());
     for container in init_containers(spec) {
-        let own = sidecars.plus(of(container));
-        peak = peak.most(own);
+        let own = sidecars.plus(value_of(container));
+        peak = peak.max(own);
         if init_role(container) == Role::Sidecar {
             sidecars = own;
         }
     }
-    spec.containers.iter().fold(sidecars, |sum, container| sum.plus(of(container))).most(peak)
+    spec.containers.iter().fold(sidecars, |sum, container| sum.plus(value_of(container))).max(peak)
 }
 
 fn shares(milli: i64) -> u64 {
-    u64::try_from((milli.saturating_mul(SHARES_PER_CPU) / 1000).max(LEAST_SHARES)).unwrap_or(2)
+    u64::try_from((milli.saturating_mul(SHARES_PER_CPU) / 1000).max(MIN_SHARES)).unwrap_or(2)
 }
 
 fn quota(milli: i64) -> i64 {
-    milli.saturating_mul(QUOTA_MICROS_PER_MILLI).clamp(LEAST_QUOTA_MICROS, MOST_QUOTA_MICROS)
+    milli.saturating_mul(QUOTA_MICROS_PER_MILLI).clamp(MIN_QUOTA_MICROS, MAX_QUOTA_MICROS)
 }
 
-/// A sidecar dies no earlier than the app container that would die last; what the node cannot do without dies last, whatever it asks for.
+/// Computes `oom_score_adj`. Node-critical Pods are killed last, and a sidecar is at least as
+/// protected as any app container.
 fn container_oom_score(spec: &PodSpec, container: &Container, node_memory: i64) -> i32 {
     if spec.priority_class_name.as_deref() == Some(NODE_CRITICAL) {
-        return LAST_OOM_SCORE;
+        return GUARANTEED_OOM_SCORE;
     }
     let class = quality_of_service(spec);
-    // What the Pod asks for beyond its containers is shared among them.
-    let beyond = request(spec.resources.as_ref(), "memory").map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
-    let share = beyond.max(0) / all_containers(spec).count().max(1) as i64;
+    // Pod-level memory requests beyond the containers' total are split evenly among them.
+    let surplus = request(spec.resources.as_ref(), "memory").map_or(0, |own| own.value() - container_requests(spec).memory_bytes);
+    let share = surplus.max(0) / all_containers(spec).count().max(1) as i64;
     let score = |container: &Container| {
         let own = request(container.resources.as_ref(), "memory").map_or(0, |quantity| quantity.value());
         oom_score(class, own.saturating_add(share), node_memory)
     };
-    let sidecar = init_role(container) == Role::Sidecar && init_containers(spec).iter().any(|known| known.name == container.name);
+    let sidecar = init_role(container) == Role::Sidecar && init_containers(spec).iter().any(|init| init.name == container.name);
     let last = spec.containers.iter().map(score).min().filter(|_| sidecar);
     last.map_or(score(container), |last| last.min(score(container)))
 }
 
-/// Guaranteed Pods die last, BestEffort ones first; between them, who asked for more memory dies later.
+/// BestEffort Pods are killed first and Guaranteed Pods last. Burstable Pods are protected in
+/// proportion to their memory request.
 fn oom_score(class: QualityOfService, memory_request: i64, node_memory: i64) -> i32 {
     match class {
-        QualityOfService::Guaranteed => LAST_OOM_SCORE,
+        QualityOfService::Guaranteed => GUARANTEED_OOM_SCORE,
         QualityOfService::BestEffort => 1000,
         QualityOfService::Burstable => {
             let share = i128::from(memory_request) * 1000 / i128::from(node_memory.max(1));
@@ -228,7 +234,7 @@ mod tests {
             (json!({}), 2, None, None, 1000),
             (json!({"requests": {"cpu": "100m"}}), 102, None, None, 999),
             (json!({"limits": {"cpu": "500m"}}), 512, Some(50_000), None, 999),
-            (json!({"requests": {"cpu": "1"}, "limits": {"cpu": "500M"}}), 1024, Some(MOST_QUOTA_MICROS), None, 999),
+            (json!({"requests": {"cpu": "1"}, "limits": {"cpu": "500M"}}), 1024, Some(MAX_QUOTA_MICROS), None, 999),
             (json!({"limits": {"cpu": "1m"}}), 2, Some(1000), None, 999),
             (json!({"limits": {"cpu": "1", "memory": "256Mi"}}), 1024, Some(100_000), Some(256 << 20), -997),
             (json!({"requests": {"cpu": "1", "memory": "256Mi"}, "limits": {"memory": "512Mi"}}), 1024, None, Some(512 << 20), 750),
@@ -237,9 +243,9 @@ mod tests {
         ];
         for (resources, shares, quota, memory, score) in cases {
             let spec = pod(json!([{"name": "a", "resources": resources}]));
-            let got = container_resources(&spec, &spec.containers[0], gibibyte);
+            let actual = container_resources(&spec, &spec.containers[0], gibibyte);
             assert_eq!(
-                (got.cpu_shares, got.cpu_quota_micros, got.memory_limit_bytes, got.oom_score_adj),
+                (actual.cpu_shares, actual.cpu_quota_micros, actual.memory_limit_bytes, actual.oom_score_adj),
                 (Some(shares), quota, memory, Some(score)),
                 "{resources}"
             );
@@ -247,11 +253,11 @@ mod tests {
     }
 
     #[test]
-    fn what_the_node_needs_dies_last_whatever_it_asks_for() {
-        for (class, wanted) in [("system-node-critical", -997), ("system-cluster-critical", 1000)] {
+    fn node_critical_pods_are_oom_killed_last() {
+        for (class, expected) in [("system-node-critical", -997), ("system-cluster-critical", 1000)] {
             let mut spec = pod(json!([{"name": "a"}]));
             spec.priority_class_name = Some(class.into());
-            assert_eq!(container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj, Some(wanted), "{class}");
+            assert_eq!(container_resources(&spec, &spec.containers[0], 1 << 30).oom_score_adj, Some(expected), "{class}");
         }
     }
 
@@ -259,13 +265,13 @@ mod tests {
     fn pod_limits_only_when_every_container_is_limited() {
         let spec = pod(json!([{"name": "a", "resources": {"limits": {"memory": "1Mi", "cpu": "1"}}},
                               {"name": "b", "resources": {"limits": {"memory": "2Mi"}}}]));
-        let got = pod_resources(&spec);
-        assert_eq!((got.memory_limit_bytes, got.cpu_quota_micros), (Some(3 << 20), None));
-        assert_eq!(got.pids_limit, Some(POD_PIDS_LIMIT));
+        let actual = pod_resources(&spec);
+        assert_eq!((actual.memory_limit_bytes, actual.cpu_quota_micros), (Some(3 << 20), None));
+        assert_eq!(actual.pids_limit, Some(POD_PIDS_LIMIT));
     }
 
     #[test]
-    fn sidecars_count_beside_the_others_and_init_containers_at_their_peak() {
+    fn pod_limit_includes_sidecars_and_init_peak() {
         let memory = |amount: &str| json!({"limits": {"memory": amount}, "requests": {"memory": amount}});
         let container = |name: &str, amount: &str| json!({"name": name, "resources": memory(amount)});
         let mut sidecar = container("s", "2Mi");
@@ -277,19 +283,19 @@ mod tests {
             (json!([container("i", "9Mi"), sidecar]), json!([container("a", "8Mi")]), 10),
             (json!([sidecar]), json!([container("a", "1Mi"), container("b", "1Mi")]), 4),
         ];
-        for (init, containers, wanted) in cases {
+        for (init, containers, expected) in cases {
             let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": init, "containers": containers})).unwrap();
-            assert_eq!(pod_resources(&spec).memory_limit_bytes, Some(wanted << 20), "{spec:?}");
+            assert_eq!(pod_resources(&spec).memory_limit_bytes, Some(expected << 20), "{spec:?}");
         }
         let spec: PodSpec = piecework_codec::from_value(json!({"initContainers": [{"name": "s", "restartPolicy": "Always"}],
             "containers": [{"name": "a", "resources": {"requests": {"memory": "512Mi"}}}]}))
         .unwrap();
-        let of = |container: &Container| container_resources(&spec, container, 1 << 30).oom_score_adj;
-        assert_eq!((of(&spec.init_containers.as_ref().unwrap()[0]), of(&spec.containers[0])), (Some(500), Some(500)));
+        let value_of = |container: &Container| container_resources(&spec, container, 1 << 30).oom_score_adj;
+        assert_eq!((value_of(&spec.init_containers.as_ref().unwrap()[0]), value_of(&spec.containers[0])), (Some(500), Some(500)));
     }
 
     #[test]
-    fn classes() {
+    fn computes_qos_class() {
         let cases = [
             (json!([{"name": "a"}]), "BestEffort"),
             (json!([{"name": "a", "resources": {"requests": {"cpu": "0"}}}]), "BestEffort"),
@@ -302,8 +308,8 @@ mod tests {
             ),
             (json!([{"name": "a", "resources": {"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1m"}}}]), "Burstable"),
         ];
-        for (containers, wanted) in cases {
-            assert_eq!(quality_of_service(&pod(containers.clone())).as_str(), wanted, "{containers}");
+        for (containers, expected) in cases {
+            assert_eq!(quality_of_service(&pod(containers.clone())).as_str(), expected, "{containers}");
         }
     }
 }

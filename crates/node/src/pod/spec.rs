@@ -1,14 +1,12 @@
-//! Reads of the Pod object that the machine needs, with the API's defaults.
-//!
-//! In: a Pod. Out: plain values. Never: an observation of the machine.
+//! Accessors for the Pod fields that the state machine needs, with API defaults applied.
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus};
 use piecework_api::defaults::TERMINATION_GRACE_PERIOD_SECONDS;
-pub use piecework_api::pod::{has_ended, phase};
+pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::time::whole_seconds;
 
-/// When an ended container is run again (spec/jobs.md 9.3).
+/// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartPolicy {
     Always,
@@ -17,7 +15,7 @@ pub enum RestartPolicy {
 }
 
 impl RestartPolicy {
-    /// Empty means Always, as the API defaults a Pod's.
+    /// Parses a policy, defaulting to Always as the API does.
     fn parse(text: Option<&str>) -> Self {
         match text {
             Some("Never") => RestartPolicy::Never,
@@ -26,7 +24,7 @@ impl RestartPolicy {
         }
     }
 
-    /// Is a container run again that ended with this code?
+    /// Returns `true` if a container restarts after this exit code.
     fn restarts(self, exit_code: i32) -> bool {
         match self {
             RestartPolicy::Always => true,
@@ -36,43 +34,47 @@ impl RestartPolicy {
     }
 }
 
-/// What a container is for its Pod.
+/// A container's role in its Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Ends before the next one starts.
+    /// Runs to completion before the next container starts.
     Init,
-    /// An init container with restartPolicy Always: starts in its turn, runs beside the app containers, ends after them.
+    /// An init container with `restartPolicy: Always`. It starts in init order, runs alongside the
+    /// app containers and stops after them.
     Sidecar,
     App,
-    /// Added to the Pod while it runs, to look into it: runs once, decides nothing, and is stopped when the others have ended.
+    /// A debug container added to a running Pod. It runs once, does not affect the outcome, and is
+    /// stopped when the others finish.
     Ephemeral,
 }
 
-/// When one container is run again: its own policy and rules, else the Pod's policy.
+/// A container's effective restart policy and rules.
 #[derive(Debug, Clone, Copy)]
 pub struct Policy<'a> {
     policy: RestartPolicy,
-    /// Exit code 0 is what the next container waits for, whatever the rules say.
+    /// Exit code 0 is final regardless of the rules, as for init containers.
     completes: bool,
     rules: &'a [ContainerRestartRule],
 }
 
 impl<'a> Policy<'a> {
-    pub fn of(spec: &PodSpec, role: Role, container: &'a Container) -> Self {
+    /// Resolves the container's policy, falling back to the Pod's.
+    pub fn new(spec: &PodSpec, role: Role, container: &'a Container) -> Self {
         if role == Role::Ephemeral {
             return Policy { policy: RestartPolicy::Never, completes: false, rules: &[] };
         }
         let rules = container.restart_policy_rules.as_deref().unwrap_or_default();
         let policy = match (container.restart_policy.as_deref(), RestartPolicy::parse(spec.restart_policy.as_deref())) {
             (Some(own), _) if !own.is_empty() => RestartPolicy::parse(Some(own)),
-            // They have to end, so Always means OnFailure for them.
+            // Init containers must finish, so Always means OnFailure.
             (_, RestartPolicy::Always) if role == Role::Init => RestartPolicy::OnFailure,
             (_, inherited) => inherited,
         };
         Policy { policy, completes: role == Role::Init, rules }
     }
 
-    /// Is it run again after this exit code? Every rule action restarts it.
+    /// Returns `true` if the container restarts after this exit code. Every rule action implies a
+    /// restart.
     pub fn restarts(self, exit_code: i32) -> bool {
         if self.completes && exit_code == 0 {
             return false;
@@ -86,12 +88,13 @@ impl<'a> Policy<'a> {
         self.restarts(exit_code) && rule.is_some_and(|rule| rule.action == "RestartAllContainers")
     }
 
-    /// Can there be a second run at all?
+    /// Returns `true` if any exit code can cause a restart.
     pub fn ever_restarts(self) -> bool {
         self.policy != RestartPolicy::Never || !self.rules.is_empty()
     }
 
-    /// Is it run again after the agent ended it because a probe failed? Then the code says nothing.
+    /// Returns `true` if the container restarts after being killed for a failed probe, where even
+    /// exit code 0 is not a success.
     pub fn restarts_killed(self, exit_code: i32) -> bool {
         self.policy != RestartPolicy::Never || self.restarts(exit_code)
     }
@@ -116,7 +119,7 @@ pub fn init_role(container: &Container) -> Role {
     if piecework_api::pod::is_sidecar(container) { Role::Sidecar } else { Role::Init }
 }
 
-/// Every container with its role, in the order of their starts.
+/// Returns every container with its role, in start order.
 pub fn roles(spec: &PodSpec) -> impl Iterator<Item = (Role, &Container)> {
     let init = init_containers(spec).iter().map(|container| (init_role(container), container));
     init.chain(spec.containers.iter().map(|container| (Role::App, container)))
@@ -135,36 +138,36 @@ pub fn all_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     init_containers(spec).iter().chain(spec.containers.iter())
 }
 
-/// Containers that were added to the Pod while it runs, described as others are, with the one whose processes they see.
+/// Returns the ephemeral containers as regular `Container`s, each with its `targetContainerName`.
 pub fn ephemeral_containers(spec: &PodSpec) -> impl Iterator<Item = (Container, Option<&str>)> {
-    spec.ephemeral_containers.iter().flatten().map(|added| {
-        // The API lets them have nothing else.
+    spec.ephemeral_containers.iter().flatten().map(|ephemeral| {
+        // The API forbids the remaining fields on ephemeral containers.
         let container = Container {
-            name: added.name.clone(),
-            image: added.image.clone(),
-            image_pull_policy: added.image_pull_policy.clone(),
-            command: added.command.clone(),
-            args: added.args.clone(),
-            working_dir: added.working_dir.clone(),
-            env: added.env.clone(),
-            env_from: added.env_from.clone(),
-            volume_mounts: added.volume_mounts.clone(),
-            security_context: added.security_context.clone(),
-            stdin: added.stdin,
-            stdin_once: added.stdin_once,
-            tty: added.tty,
-            termination_message_path: added.termination_message_path.clone(),
-            termination_message_policy: added.termination_message_policy.clone(),
+            name: ephemeral.name.clone(),
+            image: ephemeral.image.clone(),
+            image_pull_policy: ephemeral.image_pull_policy.clone(),
+            command: ephemeral.command.clone(),
+            args: ephemeral.args.clone(),
+            working_dir: ephemeral.working_dir.clone(),
+            env: ephemeral.env.clone(),
+            env_from: ephemeral.env_from.clone(),
+            volume_mounts: ephemeral.volume_mounts.clone(),
+            security_context: ephemeral.security_context.clone(),
+            stdin: ephemeral.stdin,
+            stdin_once: ephemeral.stdin_once,
+            tty: ephemeral.tty,
+            termination_message_path: ephemeral.termination_message_path.clone(),
+            termination_message_policy: ephemeral.termination_message_policy.clone(),
             ..Container::default()
         };
-        (container, added.target_container_name.as_deref().filter(|target| !target.is_empty()))
+        (container, ephemeral.target_container_name.as_deref().filter(|target| !target.is_empty()))
     })
 }
 
-/// Whether the Pod has a container of that name, of whatever role.
+/// Returns `true` if the Pod has an init, app or ephemeral container with this name.
 pub fn has_container(pod: &Pod, name: &str) -> bool {
-    let mut added = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
-    find_container(pod, name).is_some() || added.any(|container| container.name == name)
+    let mut ephemeral = pod.spec.iter().flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+    find_container(pod, name).is_some() || ephemeral.any(|container| container.name == name)
 }
 
 /// The statuses of all containers.
@@ -173,34 +176,34 @@ pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &Container
     lists.into_iter().flatten().flatten()
 }
 
-/// Of those that the Pod was made with; `ephemeral_containers` has the others.
+/// Finds an init or app container. See [`ephemeral_containers`] for the rest.
 pub fn find_container<'a>(pod: &'a Pod, name: &str) -> Option<&'a Container> {
     pod.spec.as_ref().and_then(|spec| all_containers(spec).find(|container| container.name == name))
 }
 
-/// Whether the registry is asked for the image of this container before each start.
+/// Returns `true` if the container's `imagePullPolicy` is Always.
 pub fn always_pulls(spec: &PodSpec, name: &str) -> bool {
-    let made_with = all_containers(spec).map(|container| (&container.name, &container.image_pull_policy));
-    let added = spec.ephemeral_containers.iter().flatten().map(|container| (&container.name, &container.image_pull_policy));
-    made_with.chain(added).any(|(known, policy)| known == name && policy.as_deref() == Some("Always"))
+    let regular = all_containers(spec).map(|container| (&container.name, &container.image_pull_policy));
+    let ephemeral = spec.ephemeral_containers.iter().flatten().map(|container| (&container.name, &container.image_pull_policy));
+    regular.chain(ephemeral).any(|(other, policy)| other == name && policy.as_deref() == Some("Always"))
 }
 
-/// Containers for which the Pod names another image than before.
-pub fn with_other_images(before: &Pod, now: &Pod) -> Vec<String> {
-    let Some(spec) = now.spec.as_ref() else { return Vec::new() };
-    let changed = |container: &&Container| find_container(before, &container.name).is_some_and(|known| known.image != container.image);
+/// Returns the names of containers whose image differs between two versions of a Pod.
+pub fn changed_images(before: &Pod, after: &Pod) -> Vec<String> {
+    let Some(spec) = after.spec.as_ref() else { return Vec::new() };
+    let changed = |container: &&Container| find_container(before, &container.name).is_some_and(|other| other.image != container.image);
     all_containers(spec).filter(changed).map(|container| container.name.clone()).collect()
 }
 
-/// `name_namespace(uid)`, as messages name a Pod.
-pub fn title(pod: &Pod) -> String {
+/// Formats the Pod as `name_namespace(uid)` for messages.
+pub fn display_name(pod: &Pod) -> String {
     let [name, namespace, uid] =
         [&pod.metadata.name, &pod.metadata.namespace, &pod.metadata.uid].map(|text| text.as_deref().unwrap_or_default());
     format!("{name}_{namespace}({uid})")
 }
 
-/// An agent has taken it in.
-pub fn has_begun(pod: &Pod) -> bool {
+/// Returns `true` if an agent has set `status.startTime`.
+pub fn has_started(pod: &Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.start_time.is_some())
 }
 
@@ -208,17 +211,17 @@ pub fn is_deleted(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// The Pod's own grace period, seconds.
+/// Returns `terminationGracePeriodSeconds` or its default.
 pub fn own_grace_seconds(pod: &Pod) -> i64 {
     pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS).max(0)
 }
 
-/// Time between the start of a termination and SIGKILL: what the DELETE said, else the Pod's own.
+/// Returns the grace period from the DELETE request, falling back to the Pod's own.
 pub fn grace(pod: &Pod) -> SignedDuration {
     SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or_else(|| own_grace_seconds(pod)).max(0))
 }
 
-/// When the Pod's own `activeDeadlineSeconds`, counted from its start time, is over (spec/jobs.md 9.5).
+/// Returns the start time plus `activeDeadlineSeconds` (spec/jobs.md 9.5).
 pub fn deadline(pod: &Pod, accepted_at: Timestamp) -> Option<Timestamp> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     start_time(pod, accepted_at).checked_add(SignedDuration::from_secs(seconds)).ok()

@@ -1,38 +1,37 @@
-//! `status`: the whole status of a Pod as the agent sees it (spec/jobs.md 9.1-9.5).
+//! Computes a Pod's status from its observed state (spec/jobs.md 9.1-9.5).
 //!
-//! In: the Pod as the API has it, what was observed, the time. Out: the status to have.
-//! Never: moves a Pod out of a terminal phase or a terminated container of such a Pod out of that state; loses a field that someone else
-//! wrote.
+//! A terminal phase and the terminated container states of a terminal Pod are final. Fields written
+//! by other components are preserved.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::condition::{self, Verdict};
-use super::container_status::{Restart, Surroundings, container_status, shorten_messages};
+use super::condition::{self, ConditionUpdate};
+use super::container_status::{RestartStatus, PodContext, container_status, shorten_messages};
 use super::initialization;
 use super::observed::{Observed, Sandbox};
-use super::outcome::{self, Ending, Stop};
+use super::outcome::{self, Outcome, StopReason};
 use super::resources;
 use super::spec::{self, Policy, Role};
 use crate::limits::POD_MESSAGES_BYTES;
 
-/// The status of a Pod.
+/// Computes the status that the Pod should have.
 pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
     let none = PodStatus::default();
     let old = pod.status.as_ref().unwrap_or(&none);
     let Some(pod_spec) = pod.spec.as_ref() else { return old.clone() };
-    let terminal = spec::has_ended(pod);
-    let stop = outcome::stop(pod, observed, now);
-    let ending = if terminal { None } else { outcome::ending(pod, observed, now) };
-    let over = terminal || ending.is_some();
-    let refused = matches!(stop, Some(Stop::Refused(_)));
+    let terminal = spec::has_terminated(pod);
+    let stop = outcome::stop_reason(pod, observed, now);
+    let outcome = if terminal { None } else { outcome::final_outcome(pod, observed, now) };
+    let finished = terminal || outcome.is_some();
+    let rejected = matches!(stop, Some(StopReason::Rejected(_)));
 
     let mut new = old.clone();
-    new.phase = Some(phase(pod, pod_spec, observed, ending.as_ref()));
-    if let Some((reason, ending)) = ending.as_ref().and_then(|ending| Some((ending.reason.clone()?, ending))) {
+    new.phase = Some(phase(pod, pod_spec, observed, outcome.as_ref()));
+    if let Some((reason, outcome)) = outcome.as_ref().and_then(|outcome| Some((outcome.reason.clone()?, outcome))) {
         new.reason = Some(reason);
-        new.message.clone_from(&ending.message);
+        new.message.clone_from(&outcome.message);
     }
     new.start_time = Some(Time(spec::start_time(pod, observed.accepted_at)));
     new.host_ip = Some(observed.host_ip.to_string());
@@ -45,58 +44,60 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         new.pod_ips = Some(vec![PodIP { ip: ip.clone() }]);
         new.pod_ip = Some(ip);
     }
-    // A Pod that was refused has no containers to report on; of one that had ended before this agent began, all is said already.
-    let reported = refused || (terminal && observed.containers.is_empty());
+    // A rejected Pod has no container statuses, and those of a Pod that finished before this agent
+    // started are already complete.
+    let reported = rejected || (terminal && observed.containers.is_empty());
     if !reported {
-        let title = spec::title(pod);
-        let passed = initialization::passed(pod_spec, observed);
+        let title = spec::display_name(pod);
+        let completed_init = initialization::completed_count(pod_spec, observed);
         let init = spec::init_containers(pod_spec);
         let live = observed.live().next().is_some();
-        // A Pod that was stopped before its containers could run has no other account of them; one whose init container failed does.
-        let stopped = over && !live && stop.is_some();
-        // As upstream, the first init container has one in any case.
-        let accounted = |container: &Container| stopped && (passed == init.len() || init[0].name == container.name);
+        // If the Pod was stopped, containers that never ran are reported as lost. Those behind an
+        // unfinished init container stay waiting.
+        let stopped = finished && !live && stop.is_some();
+        // As upstream, the first init container is always reported as terminated.
+        let is_final = |container: &Container| stopped && (completed_init == init.len() || init[0].name == container.name);
         let restart = match stop {
-            None | Some(Stop::HostShutdown) => Restart::Awaited,
-            Some(Stop::Deadline | Stop::Evicted) if over => Restart::Missed,
-            Some(Stop::Deadline | Stop::Evicted) => Restart::Awaited,
-            Some(_) => Restart::Dropped,
+            None | Some(StopReason::HostShutdown) => RestartStatus::Pending,
+            Some(StopReason::Deadline | StopReason::Evicted) if finished => RestartStatus::Lost,
+            Some(StopReason::Deadline | StopReason::Evicted) => RestartStatus::Pending,
+            Some(_) => RestartStatus::Cancelled,
         };
-        let of = |role: Role, container: &Container, list: Option<&Vec<ContainerStatus>>| {
-            let around = Surroundings {
-                policy: Policy::of(pod_spec, role, container),
+        let build = |role: Role, container: &Container, list: Option<&Vec<ContainerStatus>>| {
+            let context = PodContext {
+                policy: Policy::new(pod_spec, role, container),
                 pod: &title,
                 initializing: !init.is_empty(),
                 restart,
-                stopping_since: observed.stopping_since.filter(|_| stop != Some(Stop::HostShutdown)),
-                over: accounted(container),
+                stopping_since: observed.stopping_since.filter(|_| stop != Some(StopReason::HostShutdown)),
+                finished: is_final(container),
                 now,
             };
-            settled(list, &container.name, terminal)
-                .unwrap_or_else(|| container_status(container, observed.containers.get(&container.name), around))
+            final_container_status(list, &container.name, terminal)
+                .unwrap_or_else(|| container_status(container, observed.containers.get(&container.name), context))
         };
         let init_statuses: Vec<ContainerStatus> = init
             .iter()
             .map(|container| {
                 let role = spec::init_role(container);
-                let mut status = of(role, container, old.init_container_statuses.as_ref());
+                let mut status = build(role, container, old.init_container_statuses.as_ref());
                 if role == Role::Init {
-                    let ended = status.state.as_ref().and_then(|state| state.terminated.as_ref());
-                    status.ready = ended.is_some_and(|ended| ended.exit_code == 0);
+                    let terminated = status.state.as_ref().and_then(|state| state.terminated.as_ref());
+                    status.ready = terminated.is_some_and(|terminated| terminated.exit_code == 0);
                 }
                 status
             })
             .collect();
         new.init_container_statuses = (!init_statuses.is_empty()).then_some(init_statuses);
-        let app = |container| of(Role::App, container, old.container_statuses.as_ref());
+        let app = |container| build(Role::App, container, old.container_statuses.as_ref());
         let mut statuses: Vec<ContainerStatus> = pod_spec.containers.iter().map(app).collect();
         // As upstream: init containers in their order, the others by name.
         statuses.sort_by(|one, other| one.name.cmp(&other.name));
         new.container_statuses = Some(statuses);
         let ephemeral: Vec<ContainerStatus> = spec::ephemeral_containers(pod_spec)
             .map(|(container, _)| {
-                let status = of(Role::Ephemeral, &container, old.ephemeral_container_statuses.as_ref());
-                // Nobody asks whether they are.
+                let status = build(Role::Ephemeral, &container, old.ephemeral_container_statuses.as_ref());
+                // Ephemeral containers have no readiness.
                 ContainerStatus { ready: false, started: None, ..status }
             })
             .collect();
@@ -106,33 +107,33 @@ pub fn status(pod: &Pod, observed: &Observed, now: Timestamp) -> PodStatus {
         let all = lists.into_iter().flatten().flatten();
         all.for_each(|status| shorten_messages(status, share));
     }
-    let verdicts = verdicts(pod_spec, observed, &new, old);
-    let known = new.conditions.take().unwrap_or_default();
-    new.conditions = Some(condition::merge(known, verdicts, pod.metadata.generation, now));
+    let updates = condition_updates(pod_spec, observed, &new, old);
+    let existing = new.conditions.take().unwrap_or_default();
+    new.conditions = Some(condition::merge(existing, updates, pod.metadata.generation, now));
     new
 }
 
 /// The terminated state of a container of a terminal Pod is never rewritten.
-fn settled(list: Option<&Vec<ContainerStatus>>, name: &str, terminal: bool) -> Option<ContainerStatus> {
-    let known = list?.iter().find(|status| status.name == name)?;
-    (terminal && known.state.as_ref()?.terminated.is_some()).then(|| known.clone())
+fn final_container_status(list: Option<&Vec<ContainerStatus>>, name: &str, terminal: bool) -> Option<ContainerStatus> {
+    let existing = list?.iter().find(|status| status.name == name)?;
+    (terminal && existing.state.as_ref()?.terminated.is_some()).then(|| existing.clone())
 }
 
-fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, ending: Option<&Ending>) -> String {
-    if spec::has_ended(pod) {
+fn phase(pod: &Pod, pod_spec: &PodSpec, observed: &Observed, outcome: Option<&Outcome>) -> String {
+    if spec::has_terminated(pod) {
         return spec::phase(pod).to_owned();
     }
-    let phase = match ending {
-        Some(ending) if ending.succeeded => "Succeeded",
+    let phase = match outcome {
+        Some(outcome) if outcome.succeeded => "Succeeded",
         Some(_) => "Failed",
-        // Pending ends when every app container was made once, and never comes back.
+        // A Pod leaves Pending permanently once every app container has been created.
         None if spec::phase(pod) == "Running" => "Running",
         None => {
-            let made = |container: &Container| {
-                let newest = observed.containers.get(&container.name).and_then(|known| known.newest());
+            let was_created = |container: &Container| {
+                let newest = observed.containers.get(&container.name).and_then(|existing| existing.newest());
                 newest.is_some_and(|(_, attempt)| !attempt.is_live() || attempt.has_passed_post_start(container))
             };
-            if pod_spec.containers.iter().all(made) { "Running" } else { "Pending" }
+            if pod_spec.containers.iter().all(was_created) { "Running" } else { "Pending" }
         }
     };
     phase.to_owned()
@@ -143,28 +144,28 @@ fn pod_ip(pod_spec: &PodSpec, observed: &Observed) -> Option<String> {
     if pod_spec.host_network == Some(true) { Some(observed.host_ip.to_string()) } else { ip.clone() }
 }
 
-fn verdicts(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodStatus) -> Vec<Verdict> {
+fn condition_updates(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodStatus) -> Vec<ConditionUpdate> {
     let phase = new.phase.as_deref().unwrap_or_default();
-    let ended = match phase {
+    let terminal_reason = match phase {
         "Succeeded" => Some("PodCompleted"),
         "Failed" => Some("PodFailed"),
         _ => None,
     };
     let live = observed.live().any(|(_, _, attempt)| attempt.running_since().is_some());
-    let sandbox_up = matches!(observed.sandbox, Sandbox::Ready { .. }) && (ended.is_none() || live);
-    let ready_to_start = Verdict { type_: "PodReadyToStartContainers", holds: sandbox_up, reason: None, message: None };
+    let sandbox_up = matches!(observed.sandbox, Sandbox::Ready { .. }) && (terminal_reason.is_none() || live);
+    let ready_to_start = ConditionUpdate { type_: "PodReadyToStartContainers", status: sandbox_up, reason: None, message: None };
 
     let sidecar =
-        |name: &str| spec::init_containers(pod_spec).iter().any(|known| known.name == name && spec::init_role(known) == Role::Sidecar);
+        |name: &str| spec::init_containers(pod_spec).iter().any(|existing| existing.name == name && spec::init_role(existing) == Role::Sidecar);
     let init_statuses = new.init_container_statuses.as_deref().unwrap_or_default();
     let reported = init_statuses.len() == spec::init_containers(pod_spec).len();
     let done = |status: &&ContainerStatus| if sidecar(&status.name) { status.started == Some(true) } else { status.ready };
     let unfinished: Vec<&str> = init_statuses.iter().filter(|status| !done(status)).map(|status| status.name.as_str()).collect();
-    let init = if initialization::is_over(pod_spec, observed) || (unfinished.is_empty() && reported) || ended == Some("PodCompleted") {
-        Verdict { reason: ended.filter(|reason| *reason == "PodCompleted"), ..Verdict::holds("Initialized") }
+    let init = if initialization::is_complete(pod_spec, observed) || (unfinished.is_empty() && reported) || terminal_reason == Some("PodCompleted") {
+        ConditionUpdate { reason: terminal_reason.filter(|reason| *reason == "PodCompleted"), ..ConditionUpdate::new_true("Initialized") }
     } else {
         let message = format!("containers with incomplete status: [{}]", unfinished.join(" "));
-        Verdict::fails("Initialized", "ContainersNotInitialized", Some(message))
+        ConditionUpdate::new_false("Initialized", "ContainersNotInitialized", Some(message))
     };
 
     let ready_now = |name: &str| {
@@ -173,39 +174,40 @@ fn verdicts(pod_spec: &PodSpec, observed: &Observed, new: &PodStatus, old: &PodS
     };
     let counted = spec::roles(pod_spec).filter(|(role, _)| *role != Role::Init).map(|(_, container)| container.name.as_str());
     let unready: Vec<&str> = counted.filter(|name| !ready_now(name)).collect();
-    let ready = |type_| match ended {
-        Some(reason) => Verdict::fails(type_, reason, None),
-        None if unready.is_empty() && new.container_statuses.is_some() => Verdict::holds(type_),
-        None => Verdict::fails(type_, "ContainersNotReady", Some(format!("containers with unready status: [{}]", unready.join(" ")))),
+    let ready = |type_| match terminal_reason {
+        Some(reason) => ConditionUpdate::new_false(type_, reason, None),
+        None if unready.is_empty() && new.container_statuses.is_some() => ConditionUpdate::new_true(type_),
+        None => ConditionUpdate::new_false(type_, "ContainersNotReady", Some(format!("containers with unready status: [{}]", unready.join(" ")))),
     };
     let containers_ready = ready("ContainersReady");
-    let gates = if containers_ready.holds { closed_gates(pod_spec, old) } else { Vec::new() };
+    let gates = if containers_ready.status { unmet_gates(pod_spec, old) } else { Vec::new() };
     let pod_ready =
-        if gates.is_empty() { ready("Ready") } else { Verdict::fails("Ready", "ReadinessGatesNotReady", Some(gates.join(", "))) };
-    let mut verdicts = vec![ready_to_start, init, pod_ready, containers_ready];
+        if gates.is_empty() { ready("Ready") } else { ConditionUpdate::new_false("Ready", "ReadinessGatesNotReady", Some(gates.join(", "))) };
+    let mut updates = vec![ready_to_start, init, pod_ready, containers_ready];
     let scheduled = old.conditions.iter().flatten().any(|condition| condition.type_ == "PodScheduled");
     if !scheduled {
-        // A Pod that was created with a node name never met a scheduler.
-        verdicts.push(Verdict::holds("PodScheduled"));
+        // A Pod created with `nodeName` bypassed the scheduler.
+        updates.push(ConditionUpdate::new_true("PodScheduled"));
     }
     // An evicted Pod's replacement can be bound here before the Node shows the pressure.
-    if let Some(rejection) = observed.refused.as_ref().filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none()) {
+    if let Some(rejection) = observed.rejection.as_ref().filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none()) {
         let (reason, message) = (Some("TerminationByKubelet"), Some(rejection.message.clone()));
-        verdicts.push(Verdict { reason, message, ..Verdict::holds("DisruptionTarget") });
+        updates.push(ConditionUpdate { reason, message, ..ConditionUpdate::new_true("DisruptionTarget") });
     }
-    // Not for a limit of the Pod's own: a Job that ignores disruptions would try such a Pod without end.
+    // Exceeding its own limit is not a disruption: a Job that ignores disruptions would retry the
+    // Pod forever.
     if let Some(evicted) = observed.evicted.as_ref().filter(|evicted| evicted.by_pressure) {
         let (reason, message) = (Some("TerminationByKubelet"), Some(evicted.message.clone()));
-        verdicts.push(Verdict { reason, message, ..Verdict::holds("DisruptionTarget") });
+        updates.push(ConditionUpdate { reason, message, ..ConditionUpdate::new_true("DisruptionTarget") });
     } else if new.reason.as_deref() == Some(outcome::SHUTDOWN_REASON) {
         // Written together with the phase, so a Pod that succeeds or resumes never carries it.
-        verdicts.push(Verdict { reason: Some("TerminationByKubelet"), message: new.message.clone(), ..Verdict::holds("DisruptionTarget") });
+        updates.push(ConditionUpdate { reason: Some("TerminationByKubelet"), message: new.message.clone(), ..ConditionUpdate::new_true("DisruptionTarget") });
     }
-    verdicts
+    updates
 }
 
-/// What readiness gates wait for; the conditions are written by others.
-fn closed_gates(pod_spec: &PodSpec, old: &PodStatus) -> Vec<String> {
+/// Returns a message for each unsatisfied readiness gate.
+fn unmet_gates(pod_spec: &PodSpec, old: &PodStatus) -> Vec<String> {
     let gates = pod_spec.readiness_gates.iter().flatten();
     gates
         .filter_map(|gate| {

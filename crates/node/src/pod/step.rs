@@ -1,14 +1,14 @@
-//! `step`: what to do next for one Pod.
+//! Computes the next actions for a Pod.
 //!
-//! In: the Pod as the API has it (None: it is gone), what was observed, the time. Out: actions, complete for this moment; what is already
-//! under way is not asked for again. Never: I/O; a start after a terminal phase or deletion; two live attempts of one container.
+//! Each call returns everything that is due and not already in flight. Nothing starts after a
+//! terminal phase or deletion, and a container has at most one live attempt.
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec, PodStatus};
 
-use super::attempt::{Attempt, AttemptState, Hook};
-use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, Volumes};
-use super::outcome::{self, Next, Stop};
+use super::attempt::{Attempt, AttemptState, HookState};
+use super::observed::{Container, Image, ImageFailure, Observed, Sandbox, VolumeState};
+use super::outcome::{self, Next, StopReason};
 use super::probe::{self, ProbeKind};
 use super::spec::{self, Role};
 use super::{forced_restart, initialization, patch, status, termination};
@@ -16,12 +16,12 @@ use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, MISSING_RETRY_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS,
 };
 
-/// One thing to do. The shell marks it as under way in `Observed` before it begins.
+/// An action for the worker, which marks it as in flight in `Observed` before executing it.
 #[derive(Debug, Clone, PartialEq)]
 pub enum PodAction {
-    /// Namespaces, network, parent cgroup; also confirms a sandbox that was found on disk.
+    /// Create the namespaces, network and parent cgroup, or verify a sandbox found on disk.
     CreateSandbox,
-    /// Make the image of this container available as its pull policy says.
+    /// Make the container's image available according to its pull policy.
     PullImage {
         container: String,
     },
@@ -42,103 +42,103 @@ pub enum PodAction {
         id: String,
         kind: ProbeKind,
     },
-    /// Note that the Pod as a whole is being stopped from now on.
+    /// Record that the Pod has begun stopping.
     BeginStop,
-    /// Note that the Pod's grace period is over at this time.
+    /// Record the end of the Pod's grace period.
     EndGraceAt(Timestamp),
-    /// Note that this container is being ended from now on; what follows says how.
+    /// Record that the container has begun terminating.
     BeginTermination {
         container: String,
         attempt: u32,
         own_grace_seconds: Option<i64>,
-        why: Why,
+        reason: TerminationReason,
     },
     RunPreStop {
         container: String,
         attempt: u32,
         id: String,
     },
-    /// The polite signal (SIGTERM, or the container's or image's own).
+    /// Send the stop signal (SIGTERM unless the container or image overrides it).
     Terminate {
         container: String,
         attempt: u32,
         id: String,
     },
-    /// SIGKILL.
+    /// Send SIGKILL.
     Kill {
         container: String,
         attempt: u32,
         id: String,
     },
-    /// Removes the volumes ahead of the sandbox.
+    /// Remove the volumes before the sandbox.
     RemoveVolumes,
-    /// Removes what is left of containers, network, cgroups and volumes. Logs stay.
+    /// Remove the remaining containers, network, cgroups and volumes. Logs are kept.
     RemoveSandbox,
-    /// Removes logs and volumes: the Pod object is gone.
+    /// Remove the logs and volumes of a Pod that no longer exists.
     Discard,
     /// Write this status.
     UpdateStatus(Box<PodStatus>),
     /// DELETE with grace 0 and the uid as precondition.
     FinalDelete,
-    /// Ask again at this time even if nothing happens.
+    /// Call `step` again at this time, even if nothing else happens.
     WakeAt(Timestamp),
 }
 
-/// Why a container is ended.
+/// The reason that a container is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Why {
-    PodStops,
+pub enum TerminationReason {
+    PodStopping,
     PostStartFailed,
     StartupFailed,
     LivenessFailed,
     ImageChanged,
 }
 
-/// The next actions for a Pod. `desired` None: the object is gone from the API, whatever the agent had planned.
+/// Computes the next actions for a Pod. `desired` is `None` if the Pod no longer exists in the API.
 pub fn step(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<PodAction> {
-    look(desired, observed, now, false)
+    plan(desired, observed, now, false)
 }
 
-/// The same while nothing is to be told of the Pod but its end.
-pub fn step_in_silence(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<PodAction> {
-    look(desired, observed, now, true)
+/// Like [`step`], but omits status updates unless the Pod has finished.
+pub fn step_with_status_delayed(desired: Option<&Pod>, observed: &Observed, now: Timestamp) -> Vec<PodAction> {
+    plan(desired, observed, now, true)
 }
 
-fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool) -> Vec<PodAction> {
-    let Some(pod) = desired else { return gone(observed, now) };
+fn plan(desired: Option<&Pod>, observed: &Observed, now: Timestamp, delay_status: bool) -> Vec<PodAction> {
+    let Some(pod) = desired else { return plan_removed_pod(observed, now) };
     let Some(pod_spec) = pod.spec.as_ref() else { return Vec::new() };
     let mut actions = Vec::new();
 
-    // The sandbox goes only after the last status, and nothing is observed after it.
-    if spec::has_ended(pod) && matches!(observed.sandbox, Sandbox::Removed) && !spec::is_deleted(pod) {
+    // The sandbox is removed only after the final status write, so nothing can change any more.
+    if spec::has_terminated(pod) && matches!(observed.sandbox, Sandbox::Removed) && !spec::is_deleted(pod) {
         return actions;
     }
-    let told = !silent || spec::has_ended(pod) || outcome::ending(pod, observed, now).is_some();
-    let next_status = told.then(|| status::status(pod, observed, now));
+    let should_report = !delay_status || spec::has_terminated(pod) || outcome::final_outcome(pod, observed, now).is_some();
+    let next_status = should_report.then(|| status::status(pod, observed, now));
     let written = next_status.as_ref().is_some_and(|next| !patch::differs(pod, next));
     if let Some(next) = next_status.filter(|_| !written) {
         actions.push(PodAction::UpdateStatus(Box::new(next)));
     }
 
-    match outcome::stop(pod, observed, now) {
+    match outcome::stop_reason(pod, observed, now) {
         Some(stop) => {
             termination::stop_pod(pod, observed, now, &mut actions);
-            probes(pod_spec, observed, now, true, &mut actions);
-            let over = observed.live().next().is_none();
-            // The sandbox holds the exit records: it goes only when the final status is in the API.
-            if over && written && stop == Stop::Terminal {
-                finish(pod, observed, now, &mut actions);
-            } else if over && observed.volumes == Volumes::Unwanted && matches!(observed.sandbox, Sandbox::Ready { .. }) {
+            plan_probes(pod_spec, observed, now, true, &mut actions);
+            let all_exited = observed.live().next().is_none();
+            // The sandbox holds the exit records, so keep it until the final status is written.
+            if all_exited && written && stop == StopReason::Terminal {
+                plan_cleanup(pod, observed, now, &mut actions);
+            } else if all_exited && observed.volumes == VolumeState::RemovalRequested && matches!(observed.sandbox, Sandbox::Ready { .. }) {
                 actions.push(PodAction::RemoveVolumes);
             }
         }
         None => {
             if !forced_restart::restart_all(pod_spec, observed, &mut actions) {
-                progress(pod_spec, observed, now, written, &mut actions);
+                plan_startup(pod_spec, observed, now, written, &mut actions);
             }
-            hooks(pod_spec, observed, &mut actions);
-            termination::end_failed(pod, observed, now, &mut actions);
-            probes(pod_spec, observed, now, false, &mut actions);
+            plan_hooks(pod_spec, observed, &mut actions);
+            termination::stop_failed_containers(pod, observed, now, &mut actions);
+            plan_probes(pod_spec, observed, now, false, &mut actions);
             if let Some(deadline) = spec::deadline(pod, observed.accepted_at) {
                 actions.push(PodAction::WakeAt(deadline));
             }
@@ -147,19 +147,19 @@ fn look(desired: Option<&Pod>, observed: &Observed, now: Timestamp, silent: bool
     keep_earliest_wake(actions)
 }
 
-/// The object is gone: a moment for what runs, then kill, clean, forget.
-fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
+/// Plans for a Pod that no longer exists: a minimal grace period, then kill and clean up.
+fn plan_removed_pod(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
     let mut actions = Vec::new();
     if observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting)
         || matches!(observed.sandbox, Sandbox::Creating { .. })
     {
-        // What is being made is waited for, so that it cannot appear after the removal. That may take long, and the others have no room
-        // any more.
-        if !termination::last_moment(observed, now, &mut actions) {
-            let kill = |(name, attempt, known): (&str, u32, &Attempt)| PodAction::Kill {
+        // Wait for in-flight creations, so that nothing appears after the removal. That may take
+        // long, so stop the running containers now: their resources have already been released.
+        if !termination::stop_removed_pod(observed, now, &mut actions) {
+            let kill = |(name, attempt, state): (&str, u32, &Attempt)| PodAction::Kill {
                 container: name.to_owned(),
                 attempt,
-                id: known.id.clone(),
+                id: state.id.clone(),
             };
             actions.extend(termination::running(observed).map(kill));
         }
@@ -173,7 +173,7 @@ fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
         }
         Sandbox::Removing { .. } | Sandbox::RemoveFailed { .. } => remove_sandbox(observed, now, &mut actions),
         _ => {
-            if !termination::last_moment(observed, now, &mut actions) {
+            if !termination::stop_removed_pod(observed, now, &mut actions) {
                 remove_sandbox(observed, now, &mut actions);
             }
         }
@@ -181,35 +181,35 @@ fn gone(observed: &Observed, now: Timestamp) -> Vec<PodAction> {
     actions
 }
 
-/// Post-start hooks of containers that run.
-fn hooks(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) {
+/// Adds the due `postStart` hooks of running containers.
+fn plan_hooks(pod_spec: &PodSpec, observed: &Observed, actions: &mut Vec<PodAction>) {
     for container in spec::all_containers(pod_spec).filter(|container| spec::post_start(container).is_some()) {
-        let running = observed.containers.get(&container.name).and_then(|known| known.running());
-        if let Some((attempt, known)) = running.filter(|(_, known)| known.post_start == Hook::Due && known.termination.is_none()) {
-            actions.push(PodAction::RunPostStart { container: container.name.clone(), attempt, id: known.id.clone() });
+        let running = observed.containers.get(&container.name).and_then(|state| state.running());
+        if let Some((attempt, state)) = running.filter(|(_, state)| state.post_start == HookState::Due && state.termination.is_none()) {
+            actions.push(PodAction::RunPostStart { container: container.name.clone(), attempt, id: state.id.clone() });
         }
     }
 }
 
-/// Probes that are due.
-fn probes(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, stopping: bool, actions: &mut Vec<PodAction>) {
+/// Adds the due probes.
+fn plan_probes(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, stopping: bool, actions: &mut Vec<PodAction>) {
     for (role, container) in spec::roles(pod_spec) {
-        let running = observed.containers.get(&container.name).and_then(|known| known.running());
-        let Some((attempt, known)) = running.filter(|_| role != Role::Init) else { continue };
+        let running = observed.containers.get(&container.name).and_then(|state| state.running());
+        let Some((attempt, state)) = running.filter(|_| role != Role::Init) else { continue };
         for kind in ProbeKind::ALL {
-            match probe::next(container, known, kind, stopping) {
+            match probe::next(container, state, kind, stopping) {
                 Some(time) if time > now => actions.push(PodAction::WakeAt(time)),
-                Some(_) => actions.push(PodAction::Probe { container: container.name.clone(), attempt, id: known.id.clone(), kind }),
+                Some(_) => actions.push(PodAction::Probe { container: container.name.clone(), attempt, id: state.id.clone(), kind }),
                 None => {}
             }
         }
     }
 }
 
-/// After the end: the sandbox, then, when deletion was asked for, the object.
-fn finish(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
+/// Cleans up a finished Pod: first the sandbox, then the API object if it is being deleted.
+fn plan_cleanup(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
     match observed.sandbox {
-        // A sandbox that is still being made is removed when it is there.
+        // Wait for the creation to finish before removing the sandbox.
         Sandbox::Creating { .. } => {}
         Sandbox::Absent | Sandbox::Removed => {
             if spec::is_deleted(pod) && !observed.final_delete_done {
@@ -222,67 +222,69 @@ fn finish(pod: &Pod, observed: &Observed, now: Timestamp, actions: &mut Vec<PodA
 
 fn remove_sandbox(observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) {
     match &observed.sandbox {
-        _ if observed.volumes == Volumes::Removing => {}
+        _ if observed.volumes == VolumeState::Removing => {}
         Sandbox::Removing { .. } => {}
         Sandbox::RemoveFailed { failures, at } => {
-            let again = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
-            actions.push(if again <= now { PodAction::RemoveSandbox } else { PodAction::WakeAt(again) });
+            let retry_at = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
+            actions.push(if retry_at <= now { PodAction::RemoveSandbox } else { PodAction::WakeAt(retry_at) });
         }
         _ => actions.push(PodAction::RemoveSandbox),
     }
 }
 
-/// Towards running: sandbox and images at the same time, then init containers one after the other, then the app containers.
-/// `written`: the API has the Pod's status.
-fn progress(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bool, actions: &mut Vec<PodAction>) {
+/// Plans startup: the sandbox and images concurrently, then init containers in order, then app
+/// containers. `written` is `true` if the API status is up to date.
+fn plan_startup(pod_spec: &PodSpec, observed: &Observed, now: Timestamp, written: bool, actions: &mut Vec<PodAction>) {
     let ready = matches!(observed.sandbox, Sandbox::Ready { current: true, .. });
     let mut due = due_containers(pod_spec, observed, now, actions);
     due.extend(due_ephemeral(pod_spec, observed).map(|name| (name, 0)));
-    // After a reboot the sandbox is made anew, and may lose the records of its runs. Elsewhere nothing waits for the API.
-    let is_lost = |known: &Container| known.newest().is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost));
-    let is_all_told = || written || !observed.containers.values().any(is_lost);
+    // Recreating the sandbox after a reboot may delete its exit records, so report them first. This
+    // is the only case in which a start waits for the API.
+    let is_lost = |state: &Container| state.newest().is_some_and(|(_, run)| matches!(&run.state, AttemptState::Exited(exit) if exit.lost));
+    let exits_reported = || written || !observed.containers.values().any(is_lost);
     // A start in flight could land in the new sandbox ahead of the init containers.
     let is_starting = || observed.live().any(|(_, _, attempt)| attempt.state == AttemptState::Starting);
     match &observed.sandbox {
         Sandbox::Absent => actions.push(PodAction::CreateSandbox),
-        Sandbox::Ready { current: false, .. } if !due.is_empty() && is_all_told() && !is_starting() => {
+        Sandbox::Ready { current: false, .. } if !due.is_empty() && exits_reported() && !is_starting() => {
             actions.push(PodAction::CreateSandbox)
         }
         Sandbox::Failed { failures, at, .. } => {
-            let again = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
-            actions.push(if again <= now { PodAction::CreateSandbox } else { PodAction::WakeAt(again) });
+            let retry_at = outcome::retry_at(*at, *failures, SANDBOX_BACKOFF_BASE_SECONDS, SANDBOX_BACKOFF_CAP_SECONDS);
+            actions.push(if retry_at <= now { PodAction::CreateSandbox } else { PodAction::WakeAt(retry_at) });
         }
         _ => {}
     }
     for (container, attempt) in due {
-        let known = observed.containers.get(container);
-        let refusal = known.and_then(|known| known.refusal.as_ref());
-        let again = refusal.map(|refusal| outcome::refused_until(pod_spec, container, refusal)).filter(|again| *again > now);
-        match (known.map_or(&Image::Unknown, |known| &known.image), again) {
-            // What could not be made is tried again from its image on: that may have changed or gone by then.
-            (Image::Unknown | Image::Ready, Some(again)) => actions.push(PodAction::WakeAt(again)),
+        let state = observed.containers.get(container);
+        let failure = state.and_then(|state| state.start_failure.as_ref());
+        let retry_at = failure.map(|failure| outcome::start_retry_at(pod_spec, container, failure)).filter(|retry_at| *retry_at > now);
+        match (state.map_or(&Image::Unknown, |state| &state.image), retry_at) {
+            // A failed start is retried from the image check, since the image may have changed or
+            // been removed.
+            (Image::Unknown | Image::Ready, Some(retry_at)) => actions.push(PodAction::WakeAt(retry_at)),
             (Image::Unknown, None) => actions.push(PodAction::PullImage { container: container.to_owned() }),
             (Image::Ready, None) if ready => actions.push(PodAction::StartContainer { container: container.to_owned(), attempt }),
             (Image::Ready | Image::Pulling { .. } | Image::Failed { reason: ImageFailure::InvalidName, .. }, _) => {}
             (Image::Failed { failures, at, reason, .. }, _) => {
-                // The status changes then.
-                let shown = outcome::pull_error_until(*at);
-                if *reason == ImageFailure::Pull && shown > now {
-                    actions.push(PodAction::WakeAt(shown));
+                // Wake up when the status changes to ImagePullBackOff.
+                let backoff_at = outcome::pull_error_until(*at);
+                if *reason == ImageFailure::Pull && backoff_at > now {
+                    actions.push(PodAction::WakeAt(backoff_at));
                 }
                 let cap = if *reason == ImageFailure::NeverPull { MISSING_RETRY_SECONDS } else { BACKOFF_CAP_SECONDS };
-                let again = outcome::retry_at(*at, *failures, BACKOFF_BASE_SECONDS, cap);
-                actions.push(if again <= now {
+                let retry_at = outcome::retry_at(*at, *failures, BACKOFF_BASE_SECONDS, cap);
+                actions.push(if retry_at <= now {
                     PodAction::PullImage { container: container.to_owned() }
                 } else {
-                    PodAction::WakeAt(again)
+                    PodAction::WakeAt(retry_at)
                 });
             }
         }
     }
 }
 
-/// Containers whose next attempt may start now; for those that have to wait a wake-up is added.
+/// Returns the containers that may start now, and adds wake-ups for those in backoff.
 fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp, actions: &mut Vec<PodAction>) -> Vec<(&'a str, u32)> {
     let mut due = Vec::new();
     let mut consider = |role: Role, container: &'a ContainerSpec| {
@@ -290,25 +292,26 @@ fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp
             Next::Start { not_before: Some(time), .. } if time > now => actions.push(PodAction::WakeAt(time)),
             Next::Start { attempt, .. } => {
                 due.push((container.name.as_str(), attempt));
-                return spec::post_start(container).is_some() && !observed.containers.get(&container.name).is_some_and(could_not_be_made);
+                return spec::post_start(container).is_some() && !observed.containers.get(&container.name).is_some_and(failed_to_start);
             }
             Next::Live => return post_start_pending(container, observed),
-            Next::Ended(_) => {}
+            Next::Finished(_) => {}
         }
         false
     };
     let init = spec::init_containers(pod_spec);
-    let passed = initialization::passed(pod_spec, observed);
-    for (index, container) in init.iter().enumerate().take(passed + 1) {
+    let completed = initialization::completed_count(pod_spec, observed);
+    for (index, container) in init.iter().enumerate().take(completed + 1) {
         let role = spec::init_role(container);
-        // A sidecar that ended is started again; any other init container runs only in its turn.
-        if role == Role::Sidecar || index == passed {
+        // Exited sidecars restart at any time; regular init containers run only in sequence.
+        if role == Role::Sidecar || index == completed {
             consider(role, container);
         }
     }
-    if passed == init.len() {
+    if completed == init.len() {
         for container in &pod_spec.containers {
-            // The containers after one with a post-start hook wait until that has run, as they do where containers start one by one.
+            // Later containers wait for a `postStart` hook, as they do in the kubelet, which starts
+            // containers sequentially.
             if consider(Role::App, container) {
                 break;
             }
@@ -317,23 +320,25 @@ fn due_containers<'a>(pod_spec: &'a PodSpec, observed: &Observed, now: Timestamp
     due
 }
 
-/// Containers that were added to the Pod and not made yet. They wait for no other container, and run once.
+/// Returns the ephemeral containers that have not been created. They run once and wait for no other
+/// container.
 fn due_ephemeral<'a>(pod_spec: &'a PodSpec, observed: &Observed) -> impl Iterator<Item = &'a str> {
-    let added = pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
-    added.filter(|name| observed.containers.get(*name).is_none_or(|known| known.attempts.is_empty()))
+    let names = pod_spec.ephemeral_containers.iter().flatten().map(|container| container.name.as_str());
+    names.filter(|name| observed.containers.get(*name).is_none_or(|state| state.attempts.is_empty()))
 }
 
-/// Nobody waits for the hook of such a container: one of those after it may bring what it lacks.
-fn could_not_be_made(known: &Container) -> bool {
-    known.refusal.is_some() || matches!(known.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
+/// Returns `true` if the container could not be created. Its hook then does not block later
+/// containers, which may provide what it needs.
+fn failed_to_start(state: &Container) -> bool {
+    state.start_failure.is_some() || matches!(state.image, Image::Failed { .. } | Image::Pulling { failures: 1.., .. })
 }
 
 fn post_start_pending(container: &ContainerSpec, observed: &Observed) -> bool {
-    let newest = observed.containers.get(&container.name).and_then(|known| known.attempts.last_key_value());
+    let newest = observed.containers.get(&container.name).and_then(|state| state.attempts.last_key_value());
     newest.is_some_and(|(_, attempt)| attempt.is_live() && !attempt.has_passed_post_start(container))
 }
 
-/// One wake-up is enough: at every one everything is looked at again.
+/// Keeps only the earliest wake-up, since each one recomputes all actions.
 fn keep_earliest_wake(actions: Vec<PodAction>) -> Vec<PodAction> {
     let earliest = actions.iter().filter_map(|action| if let PodAction::WakeAt(time) = action { Some(*time) } else { None }).min();
     let mut kept: Vec<PodAction> = actions.into_iter().filter(|action| !matches!(action, PodAction::WakeAt(_))).collect();

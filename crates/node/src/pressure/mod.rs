@@ -1,7 +1,7 @@
-//! Pressure of the whole node, as upstream's node-pressure eviction: what is scarce, what the Node says of it, which Pod has to leave.
+//! The node-pressure eviction policy, modeled on the kubelet's.
 //!
-//! In: what the machine has left, thresholds, what Pods use, the time. Out: conditions, Pods in the order in which they leave, messages.
-//! Never: I/O or a clock (`eviction::monitor` reads and acts).
+//! These pure functions derive Node conditions, the eviction order and messages from thresholds and
+//! measurements. `eviction::monitor` measures and acts.
 
 pub mod old_logs;
 pub mod ranking;

@@ -1,34 +1,37 @@
-//! Whose logs go when the disk is full. A kubelet removes those of all Pods that have ended before it evicts one; here they are mostly the
-//! only record of a Job, so they go only if they are to blame.
+//! Selects logs of finished Pods to remove under disk pressure.
 //!
-//! In: what is scarce, what logs of ended Pods take of it, the most that a running Pod takes. Out: which logs. Never: logs for nothing.
+//! The kubelet removes all of them before evicting a Pod. Here they are often the only record of a
+//! Job, so they are removed only if they cause the pressure.
 
 use std::cmp::Reverse;
 
-use super::state::Scarce;
+use super::state::Shortage;
 
-/// One in so many parts of the threshold is won back beyond it.
-const SPARE_PARTS: i64 = 2;
+/// The threshold divided by this is reclaimed as extra headroom.
+const HEADROOM_DIVISOR: i64 = 2;
 
-/// Places in `logs`, the largest first, so that few Pods lose theirs. `running`: 0 if there is none. None of them if that would not end the
-/// scarcity, or if a Pod that runs takes more than they all: it would fill their room too.
-pub fn to_remove(logs: &[i64], running: i64, scarce: &Scarce) -> Vec<usize> {
-    let missing = scarce.threshold.saturating_sub(scarce.observed.available);
-    let all = logs.iter().fold(0, |sum: i64, taken| sum.saturating_add(*taken));
-    if all < missing.max(running) {
+/// Returns the indices of the `logs` to remove, largest first so that few Pods lose theirs.
+///
+/// `running` is the highest usage of a running Pod, or 0. The result is empty if removal would not
+/// relieve the pressure, or if that Pod uses more than all logs and would refill the space.
+pub fn select_for_removal(logs: &[i64], running: i64, shortage: &Shortage) -> Vec<usize> {
+    let deficit = shortage.threshold.saturating_sub(shortage.observed.available);
+    let total = logs.iter().fold(0, |sum: i64, size| sum.saturating_add(*size));
+    if total < deficit.max(running) {
         return Vec::new();
     }
-    let mut places: Vec<usize> = (0..logs.len()).filter(|place| logs[*place] > 0).collect();
-    places.sort_by_key(|place| Reverse(logs[*place]));
-    // With no room to spare the next Pod would bring the pressure back. If logs cannot give that much, something else fills the disk.
-    let with_spare = missing.saturating_add(scarce.threshold / SPARE_PARTS);
-    let mut wanted = if all >= with_spare { with_spare } else { missing };
-    let is_needed = |place: &usize| {
-        let before = wanted;
-        wanted = wanted.saturating_sub(logs[*place]);
+    let mut indices: Vec<usize> = (0..logs.len()).filter(|index| logs[*index] > 0).collect();
+    indices.sort_by_key(|index| Reverse(logs[*index]));
+    // Without headroom, the next Pod would bring the pressure back. If logs cannot provide it,
+    // something else is filling the disk.
+    let with_headroom = deficit.saturating_add(shortage.threshold / HEADROOM_DIVISOR);
+    let mut remaining = if total >= with_headroom { with_headroom } else { deficit };
+    let is_needed = |index: &usize| {
+        let before = remaining;
+        remaining = remaining.saturating_sub(logs[*index]);
         before > 0
     };
-    places.into_iter().take_while(is_needed).collect()
+    indices.into_iter().take_while(is_needed).collect()
 }
 
 #[cfg(test)]
@@ -37,9 +40,9 @@ mod tests {
     use crate::pressure::signal::{Observed, Signal};
 
     #[test]
-    fn logs_go_if_they_are_to_blame() {
-        // 10 are missing, and 50 more are wanted.
-        let scarce = Scarce { signal: Signal::NodeDiskAvailable, threshold: 100, observed: Observed { available: 90, capacity: 1000 } };
+    fn removes_logs_only_if_they_cause_pressure() {
+        // The deficit is 10, plus 50 of headroom.
+        let shortage = Shortage { signal: Signal::NodeDiskAvailable, threshold: 100, observed: Observed { available: 90, capacity: 1000 } };
         let rows: [(&[i64], i64, &[usize]); 7] = [
             (&[], 0, &[]),
             (&[4, 5], 0, &[]),
@@ -50,7 +53,7 @@ mod tests {
             (&[20, 40, 30], 91, &[]),
         ];
         for (logs, running, expected) in rows {
-            assert_eq!(to_remove(logs, running, &scarce), expected, "{logs:?}, {running}");
+            assert_eq!(select_for_removal(logs, running, &shortage), expected, "{logs:?}, {running}");
         }
     }
 }

@@ -1,27 +1,27 @@
-//! Which Pod leaves first, and what it is told (upstream's ranking: use above what was asked for, then priority, then how far above).
+//! Ranks Pods for eviction and builds eviction messages.
 //!
-//! In: what is scarce, Pods with their use of it. Out: an order, a message. Never: a Pod that the node cannot do without (system
-//! priorities).
+//! As upstream, Pods are ordered by whether usage exceeds requests, then by priority, then by the
+//! excess. Critical Pods are exempt.
 
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::quantity::{Quantity, canonical};
 
-use super::signal::{Signal, binary};
-use super::state::Scarce;
+use super::signal::{Signal, format_binary};
+use super::state::Shortage;
 use crate::pod::resources::{amount, pod_requests};
 use crate::pod::spec;
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// One Pod that could leave.
+/// A Pod that can be evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
     pub uid: String,
     pub priority: i32,
-    /// Of what is scarce; None: not known, which nobody is to profit from.
+    /// Usage of the resource under pressure. Pods with unknown usage are evicted first.
     pub used: Option<i64>,
     pub requested: i64,
 }
@@ -32,7 +32,7 @@ impl Candidate {
         let requested = match signal {
             Signal::MemoryAvailable => requests.memory_bytes,
             Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => requests.storage_bytes,
-            // Nobody can ask for them.
+            // These resources cannot be requested.
             Signal::NodeInodesFree | Signal::ImageInodesFree | Signal::PidsAvailable => 0,
         };
         Candidate { uid: pod.metadata.uid.clone().unwrap_or_default(), priority: priority(pod), used, requested }
@@ -43,51 +43,51 @@ fn priority(pod: &Pod) -> i32 {
     pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
-/// Does the node keep the Pod whatever is scarce?
+/// Returns `true` if the Pod's priority exempts it from eviction.
 pub fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL_PRIORITY
 }
 
-/// Those who leave first are first.
-pub fn order(candidates: &mut [Candidate]) {
+/// Sorts the candidates into eviction order.
+pub fn sort(candidates: &mut [Candidate]) {
     candidates.sort_by_cached_key(|candidate| {
-        let above = candidate.used.map_or(i64::MAX, |used| used.saturating_sub(candidate.requested));
-        (Reverse(candidate.used.is_none()), Reverse(above > 0), candidate.priority, Reverse(above), candidate.uid.clone())
+        let excess = candidate.used.map_or(i64::MAX, |used| used.saturating_sub(candidate.requested));
+        (Reverse(candidate.used.is_none()), Reverse(excess > 0), candidate.priority, Reverse(excess), candidate.uid.clone())
     });
 }
 
-/// What a container uses of what is scarce.
-pub struct Share<'a> {
+/// A container's usage of the resource under pressure.
+pub struct ContainerUsage<'a> {
     pub container: &'a str,
     pub bytes: i64,
 }
 
-/// The message of the Pod, its condition and its Event, in upstream's words. Containers that use more than they asked for are named.
-pub fn message(pod: &Pod, scarce: &Scarce, shares: &[Share<'_>]) -> String {
-    let resource = scarce.signal.resource();
+/// Builds upstream's eviction message, naming the containers that exceed their requests.
+pub fn eviction_message(pod: &Pod, shortage: &Shortage, usages: &[ContainerUsage<'_>]) -> String {
+    let resource = shortage.signal.resource();
     let mut message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {}, available: {}. ",
-        scarce.signal.quantity(scarce.threshold),
-        scarce.signal.quantity(scarce.observed.available)
+        shortage.signal.format_amount(shortage.threshold),
+        shortage.signal.format_amount(shortage.observed.available)
     );
-    for share in shares {
-        let requests = spec::find_container(pod, share.container).and_then(|container| container.resources.as_ref()?.requests.as_ref());
+    for usage in usages {
+        let requests = spec::find_container(pod, usage.container).and_then(|container| container.resources.as_ref()?.requests.as_ref());
         let requested = amount(requests, resource).unwrap_or_default();
-        if Quantity::from_value(share.bytes) > requested {
+        if Quantity::from_value(usage.bytes) > requested {
             let text = requests.and_then(|requests| canonical(&requests.get(resource)?.0).ok()).unwrap_or_else(|| "0".into());
             message += &format!(
                 "Container {} was using {}, request is {text}, has larger consumption of {resource}. ",
-                share.container,
-                binary(share.bytes)
+                usage.container,
+                format_binary(usage.bytes)
             );
         }
     }
     message
 }
 
-/// Why a node under these pressures does not take this Pod, if it does not: under pressure of memory alone it takes those that have asked
-/// for memory.
-pub fn refusal(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
+/// Returns the rejection message if node pressure prevents admitting the Pod. Memory pressure alone
+/// rejects only BestEffort Pods that do not tolerate it.
+pub fn rejection_message(pod: &Pod, pressures: &super::state::Pressures) -> Option<String> {
     use super::signal::Pressure;
     use crate::pod::resources::quality_of_service;
     use k8s_openapi::api::core::v1::Taint;
@@ -96,10 +96,10 @@ pub fn refusal(pod: &Pod, pressures: &super::state::Pressures) -> Option<String>
         return None;
     }
     if pressures.iter().eq([&Pressure::Memory]) {
-        let asked = pod.spec.as_ref().is_some_and(|spec| quality_of_service(spec) != QualityOfService::BestEffort);
+        let has_requests = pod.spec.as_ref().is_some_and(|spec| quality_of_service(spec) != QualityOfService::BestEffort);
         let taint = Taint { key: "node.kubernetes.io/memory-pressure".into(), effect: "NoSchedule".into(), ..Taint::default() };
         let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
-        if asked || tolerations.iter().any(|toleration| piecework_api::toleration::tolerates(toleration, &taint)) {
+        if has_requests || tolerations.iter().any(|toleration| piecework_api::toleration::tolerates(toleration, &taint)) {
             return None;
         }
     }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn who_uses_more_than_it_asked_for_leaves_first() {
+    fn pods_exceeding_requests_are_evicted_first() {
         let memory = Signal::MemoryAvailable;
         let mut all = [
             Candidate::new(&pod("modest", 0, "1Gi"), memory, Some(1 << 29)),
@@ -134,43 +134,43 @@ mod tests {
             Candidate::new(&pod("important-above", 10, ""), memory, Some(1 << 30)),
             Candidate::new(&pod("unknown", 10, "1Gi"), memory, None),
         ];
-        order(&mut all);
+        sort(&mut all);
         let names: Vec<&str> = all.iter().map(|candidate| candidate.uid.as_str()).collect();
         assert_eq!(names, ["unknown", "far-above", "above", "important-above", "unimportant", "modest", "more-modest"]);
-        // Process numbers cannot be asked for: priority, then how many.
+        // PIDs cannot be requested, so the order is by priority and then by count.
         let pids = Signal::PidsAvailable;
-        let of = |uid, priority, used| Candidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
-        let mut all = [of("few", 0, 2), of("many", 0, 2000), of("important", 1, 9000)];
-        order(&mut all);
+        let pid_candidate = |uid, priority, used| Candidate::new(&pod(uid, priority, "1Gi"), pids, Some(used));
+        let mut all = [pid_candidate("few", 0, 2), pid_candidate("many", 0, 2000), pid_candidate("important", 1, 9000)];
+        sort(&mut all);
         assert_eq!(all.map(|candidate| candidate.uid), ["many", "few", "important"]);
         assert!(is_critical(&pod("x", CRITICAL_PRIORITY, "")) && !is_critical(&pod("x", CRITICAL_PRIORITY - 1, "")));
     }
 
     #[test]
-    fn messages_are_upstreams() {
-        let scarce = |signal, threshold, available| Scarce { signal, threshold, observed: Observed { available, capacity: 1 << 34 } };
-        let shares = [Share { container: "c", bytes: 40 << 20 }, Share { container: "d", bytes: 0 }];
+    fn messages_match_upstream() {
+        let shortage = |signal, threshold, available| Shortage { signal, threshold, observed: Observed { available, capacity: 1 << 34 } };
+        let usages = [ContainerUsage { container: "c", bytes: 40 << 20 }, ContainerUsage { container: "d", bytes: 0 }];
         assert_eq!(
-            message(&pod("p", 0, "30720Ki"), &scarce(Signal::MemoryAvailable, 100 << 20, (99 << 20) + 1024), &shares),
+            eviction_message(&pod("p", 0, "30720Ki"), &shortage(Signal::MemoryAvailable, 100 << 20, (99 << 20) + 1024), &usages),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 101377Ki. \
              Container c was using 40Mi, request is 30Mi, has larger consumption of memory. "
         );
         assert_eq!(
-            message(&pod("p", 0, "40Mi"), &scarce(Signal::MemoryAvailable, 1, 0), &shares),
+            eviction_message(&pod("p", 0, "40Mi"), &shortage(Signal::MemoryAvailable, 1, 0), &usages),
             "The node was low on resource: memory. Threshold quantity: 1, available: 0. "
         );
         assert_eq!(
-            message(&pod("p", 0, ""), &scarce(Signal::PidsAvailable, 2048, 5), &[]),
+            eviction_message(&pod("p", 0, ""), &shortage(Signal::PidsAvailable, 2048, 5), &[]),
             "The node was low on resource: pids. Threshold quantity: 2048, available: 5. "
         );
         assert!(
-            message(&pod("p", 0, ""), &scarce(Signal::ImageDiskAvailable, 1, 0), &shares)
+            eviction_message(&pod("p", 0, ""), &shortage(Signal::ImageDiskAvailable, 1, 0), &usages)
                 .contains("request is 0, has larger consumption of ephemeral-storage. ")
         );
     }
 
     #[test]
-    fn a_node_under_pressure_takes_in_few() {
+    fn rejects_pods_under_pressure() {
         let [memory, disk, pid] = [Pressure::Memory, Pressure::Disk, Pressure::Pid];
         let tolerant = |key: &str| -> Value { json!([{"key": key, "operator": "Exists"}]) };
         let with = |pod: Pod, tolerations: Value| -> Pod {
@@ -192,8 +192,8 @@ mod tests {
             ),
             (vec![disk], pod("p", CRITICAL_PRIORITY, ""), None),
         ];
-        for (pressures, pod, wanted) in cases {
-            assert_eq!(refusal(&pod, &pressures.iter().copied().collect()).as_deref(), wanted, "{pressures:?}");
+        for (pressures, pod, expected) in cases {
+            assert_eq!(rejection_message(&pod, &pressures.iter().copied().collect()).as_deref(), expected, "{pressures:?}");
         }
     }
 }

@@ -1,14 +1,12 @@
-//! What is watched: memory, two filesystems and their inodes, process numbers.
-//!
-//! In: nothing. Out: names as `--eviction-hard` and the API spell them. Never: reads anything.
+//! Eviction signals and their names in `--eviction-hard` and the API.
 
 use std::collections::BTreeMap;
 
-/// One thing that can become scarce, in the order in which scarcities are dealt with (upstream: memory first, numbers of processes last).
+/// An eviction signal. Variants are in handling order: memory first and PIDs last, as upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     MemoryAvailable,
-    /// The filesystem of logs, volumes and what containers write.
+    /// The filesystem with logs, volumes and writable layers.
     NodeDiskAvailable,
     NodeInodesFree,
     /// The filesystem of the image store.
@@ -17,7 +15,7 @@ pub enum Signal {
     PidsAvailable,
 }
 
-/// A condition of the Node that a scarcity stands for.
+/// A node pressure condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     Memory,
@@ -25,17 +23,18 @@ pub enum Pressure {
     Pid,
 }
 
-/// What is left of something, and what there is: bytes, inodes or process numbers.
+/// The available and total amount of a resource, in bytes, inodes or PIDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Observed {
     pub available: i64,
     pub capacity: i64,
 }
 
-/// What could be read.
+/// Measurements by signal. Unreadable signals are absent.
 pub type Observations = BTreeMap<Signal, Observed>;
 
 impl Signal {
+    /// All signals, in handling order.
     pub const ALL: [Signal; 6] = [
         Signal::MemoryAvailable,
         Signal::NodeDiskAvailable,
@@ -45,6 +44,7 @@ impl Signal {
         Signal::PidsAvailable,
     ];
 
+    /// Returns the name used in `--eviction-hard`.
     pub fn name(self) -> &'static str {
         match self {
             Signal::MemoryAvailable => "memory.available",
@@ -56,7 +56,7 @@ impl Signal {
         }
     }
 
-    /// What Pods use up, as messages name it.
+    /// Returns the resource name used in messages.
     pub fn resource(self) -> &'static str {
         match self {
             Signal::MemoryAvailable => "memory",
@@ -66,6 +66,7 @@ impl Signal {
         }
     }
 
+    /// Returns the condition that this signal triggers.
     pub fn pressure(self) -> Pressure {
         match self {
             Signal::MemoryAvailable => Pressure::Memory,
@@ -74,7 +75,7 @@ impl Signal {
         }
     }
 
-    /// Can removing images help?
+    /// Returns `true` for disk space and inode signals.
     pub fn is_disk(self) -> bool {
         self.pressure() == Pressure::Disk
     }
@@ -83,9 +84,9 @@ impl Signal {
         matches!(self.resource(), "memory" | "ephemeral-storage")
     }
 
-    /// An amount of it in messages.
-    pub fn quantity(self, amount: i64) -> String {
-        if self.is_bytes() { binary(amount) } else { amount.to_string() }
+    /// Formats an amount of this resource for messages.
+    pub fn format_amount(self, amount: i64) -> String {
+        if self.is_bytes() { format_binary(amount) } else { amount.to_string() }
     }
 }
 
@@ -100,8 +101,8 @@ impl Pressure {
     }
 }
 
-/// Bytes with the largest binary suffix that leaves a whole number, as quantities are printed.
-pub fn binary(bytes: i64) -> String {
+/// Formats bytes as a quantity with the largest binary suffix that divides them exactly.
+pub fn format_binary(bytes: i64) -> String {
     let mut number = bytes;
     let mut suffix = "";
     for next in ["Ki", "Mi", "Gi", "Ti", "Pi"] {
@@ -119,12 +120,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts() {
+    fn formats_amounts() {
         let cases =
             [(0, "0"), (1, "1"), (1024, "1Ki"), (1536, "1536"), (100 << 20, "100Mi"), (3 << 40, "3Ti"), ((100 << 20) + 1024, "102401Ki")];
         for (bytes, text) in cases {
-            assert_eq!(binary(bytes), text);
+            assert_eq!(format_binary(bytes), text);
         }
-        assert_eq!(Signal::NodeInodesFree.quantity(2048), "2048");
+        assert_eq!(Signal::NodeInodesFree.format_amount(2048), "2048");
     }
 }

@@ -1,7 +1,7 @@
-//! What the node says of itself: which pressures hold, and what has to be won back now.
+//! Derives node pressure conditions from thresholds and measurements.
 //!
-//! In: thresholds, what is observed, the time. Out: a judgement. Never: ends a pressure before it was gone for the transition period (a
-//! node that swings around a threshold would take Pods in just to throw them out).
+//! A condition clears only after the transition period. Otherwise a node that oscillates around a
+//! threshold would admit Pods only to evict them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,14 @@ use jiff::{SignedDuration, Timestamp};
 use super::signal::{Observations, Observed, Pressure, Signal};
 use super::threshold::Thresholds;
 
-/// The pressures that hold.
+/// The set of active pressure conditions.
 pub type Pressures = BTreeSet<Pressure>;
 
-/// What is scarce at this moment.
+/// A signal that is below its threshold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scarce {
+pub struct Shortage {
     pub signal: Signal,
-    /// The least that should be left.
+    /// The minimum amount that should be available.
     pub threshold: i64,
     pub observed: Observed,
 }
@@ -28,28 +28,31 @@ pub struct State {
     last_seen: BTreeMap<Pressure, Timestamp>,
 }
 
+/// The result of evaluating the thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Evaluation {
     pub pressures: Pressures,
-    /// The first of what has to be won back; the others wait their turn.
-    pub scarce: Option<Scarce>,
+    /// The first shortage in signal order. Shortages are handled one at a time.
+    pub shortage: Option<Shortage>,
 }
 
 impl State {
-    pub fn judge(&mut self, thresholds: &Thresholds, observations: &Observations, transition: SignedDuration, now: Timestamp) -> Judgement {
-        let mut scarce = None;
+    /// Evaluates `thresholds` against `observations`, keeping each condition for `transition` after
+    /// it was last seen.
+    pub fn evaluate(&mut self, thresholds: &Thresholds, observations: &Observations, transition: SignedDuration, now: Timestamp) -> Evaluation {
+        let mut shortage = None;
         let mut pressures = Pressures::new();
         for (threshold, observed) in thresholds.met(observations) {
             let pressure = threshold.signal.pressure();
             self.last_seen.insert(pressure, now);
             pressures.insert(pressure);
-            let least = threshold.amount(observed.capacity);
-            scarce.get_or_insert(Scarce { signal: threshold.signal, threshold: least, observed });
+            let minimum = threshold.amount(observed.capacity);
+            shortage.get_or_insert(Shortage { signal: threshold.signal, threshold: minimum, observed });
         }
-        // A clock that was set back must not keep a pressure for ever.
+        // Drop future timestamps, so that a backward clock jump cannot prolong a condition.
         self.last_seen.retain(|_, seen| *seen <= now && now.duration_since(*seen) < transition);
         pressures.extend(self.last_seen.keys());
-        Judgement { pressures, scarce }
+        Evaluation { pressures, shortage }
     }
 }
 
@@ -61,35 +64,35 @@ mod tests {
     type Row<'a> = (i64, Observations, &'a [Pressure], Option<(Signal, i64)>);
 
     #[test]
-    fn pressures_come_at_once_and_go_late() {
+    fn pressure_starts_immediately_and_clears_after_transition() {
         let thresholds: Thresholds = "memory.available<100,nodefs.available<50%,pid.available<10".parse().unwrap();
         let transition = SignedDuration::from_secs(300);
-        let all = |memory: i64, disk: i64, pids: i64| -> Observations {
+        let observe = |memory: i64, disk: i64, pids: i64| -> Observations {
             [(Signal::MemoryAvailable, memory), (Signal::NodeDiskAvailable, disk), (Signal::PidsAvailable, pids)]
                 .map(|(signal, available)| (signal, Observed { available, capacity: 1000 }))
                 .into()
         };
-        // second, observed, pressures, scarce
+        // (second, observations, expected pressures, expected shortage)
         let rows: &[Row<'_>] = &[
-            (0, all(100, 500, 10), &[], None),
-            (10, all(99, 500, 9), &[Pressure::Memory, Pressure::Pid], Some((Signal::MemoryAvailable, 100))),
-            (20, all(100, 499, 9), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], Some((Signal::NodeDiskAvailable, 500))),
-            (309, all(100, 500, 10), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], None),
-            (310, all(100, 500, 10), &[Pressure::Disk, Pressure::Pid], None),
-            (320, all(100, 500, 10), &[], None),
-            (330, all(100, 500, 1), &[Pressure::Pid], Some((Signal::PidsAvailable, 10))),
-            (300, all(100, 500, 10), &[], None),
+            (0, observe(100, 500, 10), &[], None),
+            (10, observe(99, 500, 9), &[Pressure::Memory, Pressure::Pid], Some((Signal::MemoryAvailable, 100))),
+            (20, observe(100, 499, 9), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], Some((Signal::NodeDiskAvailable, 500))),
+            (309, observe(100, 500, 10), &[Pressure::Memory, Pressure::Disk, Pressure::Pid], None),
+            (310, observe(100, 500, 10), &[Pressure::Disk, Pressure::Pid], None),
+            (320, observe(100, 500, 10), &[], None),
+            (330, observe(100, 500, 1), &[Pressure::Pid], Some((Signal::PidsAvailable, 10))),
+            (300, observe(100, 500, 10), &[], None),
         ];
         let mut state = State::default();
-        for (second, observations, pressures, scarce) in rows {
-            let judgement = state.judge(&thresholds, observations, transition, Timestamp::from_second(*second).unwrap());
-            assert_eq!(judgement.pressures, pressures.iter().copied().collect(), "{second}");
-            assert_eq!(judgement.scarce.map(|scarce| (scarce.signal, scarce.threshold)), *scarce, "{second}");
+        for (second, observations, pressures, shortage) in rows {
+            let evaluation = state.evaluate(&thresholds, observations, transition, Timestamp::from_second(*second).unwrap());
+            assert_eq!(evaluation.pressures, pressures.iter().copied().collect(), "{second}");
+            assert_eq!(evaluation.shortage.map(|shortage| (shortage.signal, shortage.threshold)), *shortage, "{second}");
         }
         let mut state = State::default();
-        let judge = |state: &mut State, pids| {
-            state.judge(&thresholds, &all(100, 500, pids), SignedDuration::ZERO, Timestamp::from_second(0).unwrap()).pressures.len()
+        let evaluate = |state: &mut State, pids| {
+            state.evaluate(&thresholds, &observe(100, 500, pids), SignedDuration::ZERO, Timestamp::from_second(0).unwrap()).pressures.len()
         };
-        assert_eq!((judge(&mut state, 9), judge(&mut state, 10)), (1, 0), "without a transition period both at once");
+        assert_eq!((evaluate(&mut state, 9), evaluate(&mut state, 10)), (1, 0), "without a transition period, pressure clears immediately");
     }
 }

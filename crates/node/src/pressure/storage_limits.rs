@@ -1,13 +1,12 @@
-//! Whether a Pod has written more to the machine's disk than it may (upstream's local storage eviction).
-//!
-//! In: the Pod, bytes on disk. Out: the message of its eviction, or none. Never: a volume in memory, which is bounded by itself; I/O.
+//! Checks Pods against their ephemeral storage limits (upstream's local storage eviction).
+//! Memory-backed volumes are skipped because tmpfs enforces their size.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use piecework_api::quantity::Quantity;
 
-use super::signal::binary;
+use super::signal::format_binary;
 use crate::pod::resources::{amount, peak};
 use crate::pod::spec;
 
@@ -32,42 +31,42 @@ fn size_limit(volume: &Volume) -> Option<&str> {
     Some(volume.empty_dir.as_ref()?.size_limit.as_ref()?.0.as_str())
 }
 
-/// The limit, and as it was written.
+/// Returns the container's storage limit, parsed and as written.
 fn limit(container: &Container) -> Option<(Quantity, &str)> {
     let limits = container.resources.as_ref()?.limits.as_ref();
     Some((amount(limits, RESOURCE)?, limits?.get(RESOURCE)?.0.as_str()))
 }
 
-/// Whether there is anything to look at: most Pods are not measured at all.
+/// Returns `true` if the Pod has any storage limit and therefore needs measuring.
 pub fn is_limited(pod: &Pod) -> bool {
     let Some(pod_spec) = pod.spec.as_ref() else { return false };
     volumes(pod).any(|volume| size_limit(volume).is_some()) || spec::all_containers(pod_spec).any(|container| limit(container).is_some())
 }
 
-/// Why the Pod has to go.
-pub fn exceeded(pod: &Pod, usage: &Usage) -> Option<String> {
+/// Returns the eviction message if the Pod exceeds a limit.
+pub fn check(pod: &Pod, usage: &Usage) -> Option<String> {
     let pod_spec = pod.spec.as_ref()?;
-    let over = |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
+    let exceeds = |used: u64, limit: Quantity| i64::try_from(used).unwrap_or(i64::MAX) > limit.value();
     for volume in volumes(pod) {
         let Some(text) = size_limit(volume) else { continue };
         let used = usage.volumes.get(&volume.name).copied().unwrap_or(0);
-        if Quantity::parse(text).is_ok_and(|limit| limit.value() > 0 && over(used, limit)) {
+        if Quantity::parse(text).is_ok_and(|limit| limit.value() > 0 && exceeds(used, limit)) {
             return Some(format!("Usage of EmptyDir volume {:?} exceeds the limit {text:?}. ", volume.name));
         }
     }
     let used = usage.containers.values().chain(usage.volumes.values()).fold(0_u64, |sum, bytes| sum.saturating_add(*bytes));
-    // One limit is enough for the whole Pod to have one; a container without adds nothing to it.
+    // The Pod has a limit if any container does. Containers without one contribute zero.
     if let Some((_, text)) = spec::all_containers(pod_spec).find_map(limit)
         && let Some(total) = peak(pod_spec, |container| Some(limit(container).map_or(0, |(limit, _)| limit.value())))
-        && over(used, Quantity::from_value(total))
+        && exceeds(used, Quantity::from_value(total))
     {
-        let total = if text.ends_with('i') { binary(total) } else { Quantity::from_value(total).to_string() };
+        let total = if text.ends_with('i') { format_binary(total) } else { Quantity::from_value(total).to_string() };
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {total}. "));
     }
     // As upstream, init containers and sidecars are held to the Pod's limit only.
     for container in &pod_spec.containers {
         let Some((limit, text)) = limit(container).filter(|(limit, _)| limit.value() != 0) else { continue };
-        if over(usage.containers.get(&container.name).copied().unwrap_or(0), limit) {
+        if exceeds(usage.containers.get(&container.name).copied().unwrap_or(0), limit) {
             return Some(format!("Container {} exceeded its local ephemeral storage limit {text:?}. ", container.name));
         }
     }
@@ -82,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_and_what_breaks_them() {
+    fn detects_exceeded_limits() {
         let limited = |limit: &str| json!({"limits": {"ephemeral-storage": limit}});
         let pod = |a: serde_json::Value, b: serde_json::Value, empty_dir: serde_json::Value| -> Pod {
             piecework_codec::from_value(json!({"spec": {"containers": [{"name": "a", "resources": a}, {"name": "b", "resources": b}],
@@ -115,9 +114,9 @@ mod tests {
                 Some("Container a exceeded its local ephemeral storage limit \"1Mi\". "),
             ),
         ];
-        for (pod, container, volume, wanted) in cases {
+        for (pod, container, volume, expected) in cases {
             let usage = Usage { containers: [("a".to_owned(), container)].into(), volumes: [("v".to_owned(), volume)].into() };
-            assert_eq!(exceeded(&pod, &usage).as_deref(), wanted, "{container} {volume}");
+            assert_eq!(check(&pod, &usage).as_deref(), expected, "{container} {volume}");
         }
         assert!(!is_limited(&pod(none(), none(), none())) && is_limited(&pod(none(), limited("1"), none())));
     }
@@ -141,11 +140,11 @@ mod tests {
                 Some("Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. "),
             ),
         ];
-        for (init, app, side, wanted) in cases {
+        for (init, app, side, expected) in cases {
             let spec = json!({"initContainers": init, "containers": [container("app", "1Mi")]});
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
             let usage = Usage { containers: [("app".to_owned(), app << 20), ("side".to_owned(), side << 20)].into(), ..Usage::default() };
-            assert_eq!(exceeded(&pod, &usage).as_deref(), wanted, "{init} {app} {side}");
+            assert_eq!(check(&pod, &usage).as_deref(), expected, "{init} {app} {side}");
         }
     }
 }

@@ -1,6 +1,5 @@
-//! From when on something is scarce: `--eviction-hard`.
-//!
-//! In: `memory.available<100Mi,nodefs.available<10%`. Out: thresholds, each met or not by what is observed. Never: two for one signal.
+//! Parses and evaluates `--eviction-hard` thresholds, such as
+//! `memory.available<100Mi,nodefs.available<10%`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,60 +8,66 @@ use piecework_api::quantity::{Quantity, canonical};
 
 use super::signal::{Observations, Observed, Signal};
 
-/// When nothing is said. Memory as upstream. Of disks less than upstream's shares (10 and 15 percent): a developer's disk of a terabyte
-/// that is 90 percent full is no reason to end Jobs. Of process numbers, where upstream has no threshold, the share that Pods cannot take.
+/// The default thresholds.
+///
+/// Memory matches upstream. Disk thresholds are below upstream's 10% and 15%, because a developer's
+/// 1 TB disk at 90% is no reason to evict Jobs. Upstream has no PID threshold; this one equals the
+/// share of PIDs that Pods cannot use.
 pub const DEFAULT: &str =
     "memory.available<100Mi,nodefs.available<2%,nodefs.inodesFree<1%,imagefs.available<2%,imagefs.inodesFree<1%,pid.available<10%";
 
 const NANO: i128 = 1_000_000_000;
 
-/// The least that has to be left.
+/// The minimum amount that must remain available.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Least {
+enum Minimum {
     Amount(i64),
     /// Billionths of a percent of the capacity.
     Percent(i128),
 }
 
+/// A hard eviction threshold for one signal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Threshold {
     pub signal: Signal,
-    least: Least,
-    /// As it was written, in canonical form.
+    minimum: Minimum,
+    /// The configured value in canonical form.
     text: String,
 }
 
-/// At most one for each signal, in the order of signals. Empty: nobody is ever evicted for pressure.
+/// At most one threshold per signal, in signal order. An empty list disables node-pressure
+/// eviction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds(Vec<Threshold>);
 
 impl Default for Thresholds {
     fn default() -> Self {
-        DEFAULT.parse().expect("the default is written as it should be, which a test shows")
+        DEFAULT.parse().expect("the default thresholds are valid")
     }
 }
 
 impl Threshold {
-    /// The amount that this capacity asks for.
+    /// Returns the threshold as an absolute amount for the given capacity.
     pub fn amount(&self, capacity: i64) -> i64 {
-        match self.least {
-            Least::Amount(amount) => amount,
-            Least::Percent(share) => i64::try_from(i128::from(capacity) * share / (100 * NANO)).unwrap_or(i64::MAX),
+        match self.minimum {
+            Minimum::Amount(amount) => amount,
+            Minimum::Percent(share) => i64::try_from(i128::from(capacity) * share / (100 * NANO)).unwrap_or(i64::MAX),
         }
     }
 
-    pub fn met(&self, observed: Observed) -> bool {
+    /// Returns `true` if less than the threshold is available.
+    pub fn is_met(&self, observed: Observed) -> bool {
         observed.available < self.amount(observed.capacity)
     }
 }
 
 impl Thresholds {
-    /// Those below which the machine has fallen, with what it has.
+    /// Returns the thresholds that are met, with their measurements.
     pub fn met<'a>(&'a self, observations: &'a Observations) -> impl Iterator<Item = (&'a Threshold, Observed)> {
         self.0
             .iter()
             .filter_map(|threshold| Some((threshold, *observations.get(&threshold.signal)?)))
-            .filter(|(threshold, observed)| threshold.met(*observed))
+            .filter(|(threshold, observed)| threshold.is_met(*observed))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -99,29 +104,29 @@ impl FromStr for Thresholds {
             if all.iter().any(|threshold| threshold.signal == signal) {
                 return Err(ParseError::DuplicateSignal(signal));
             }
-            let minimum = least(value.trim()).map_err(|reason| ParseError::InvalidValue { signal, reason })?;
-            all.extend(minimum.map(|(least, text)| Threshold { signal, least, text }));
+            let parsed = parse_minimum(value.trim()).map_err(|reason| ParseError::InvalidValue { signal, reason })?;
+            all.extend(parsed.map(|(minimum, text)| Threshold { signal, minimum, text }));
         }
         all.sort_by_key(|threshold| threshold.signal);
         Ok(Thresholds(all))
     }
 }
 
-/// None: a share of nothing, which never is reached, or of everything, which cannot be meant; upstream takes both as none.
-fn least(text: &str) -> Result<Option<(Least, String)>, String> {
+/// Parses a threshold value. As upstream, 0% and 100% disable the threshold and yield `None`.
+fn parse_minimum(text: &str) -> Result<Option<(Minimum, String)>, String> {
     if let Some(number) = text.strip_suffix('%') {
         let share = Quantity::parse(number).map_err(|_| format!("{text:?} is not a percentage"))?;
-        if share.negative() || share > Quantity::from_value(100) {
+        if share.is_negative() || share > Quantity::from_value(100) {
             return Err(format!("{text:?} is not a percentage from 0 to 100"));
         }
-        let none = share == Quantity::default() || share == Quantity::from_value(100);
-        return Ok((!none).then(|| (Least::Percent(share.nano), text.to_owned())));
+        let disabled = share == Quantity::default() || share == Quantity::from_value(100);
+        return Ok((!disabled).then(|| (Minimum::Percent(share.nano), text.to_owned())));
     }
     let quantity = Quantity::parse(text).map_err(|error| error.to_string())?;
-    if quantity.negative() {
+    if quantity.is_negative() {
         return Err(format!("{text:?} is negative"));
     }
-    Ok(Some((Least::Amount(quantity.value()), canonical(text).map_err(|error| error.to_string())?)))
+    Ok(Some((Minimum::Amount(quantity.value()), canonical(text).map_err(|error| error.to_string())?)))
 }
 
 impl fmt::Display for Thresholds {
@@ -137,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thresholds_are_read_and_written() {
+    fn parses_and_formats_thresholds() {
         assert_eq!(Thresholds::default().to_string(), DEFAULT);
         let cases = [
             ("", ""),
@@ -145,12 +150,12 @@ mod tests {
             ("nodefs.available<7.5%", "nodefs.available<7.5%"),
             ("nodefs.available<0%,imagefs.available<100%", ""),
         ];
-        for (text, wanted) in cases {
-            let read: Thresholds = text.parse().unwrap();
-            assert_eq!(read.to_string().replace("pid.available<1000", "pid.available<1k"), wanted, "{text}");
-            assert_eq!(read.is_empty(), wanted.is_empty());
+        for (text, expected) in cases {
+            let parsed: Thresholds = text.parse().unwrap();
+            assert_eq!(parsed.to_string().replace("pid.available<1000", "pid.available<1k"), expected, "{text}");
+            assert_eq!(parsed.is_empty(), expected.is_empty());
         }
-        let wrong = [
+        let invalid = [
             ("memory.available=1", "is not SIGNAL<QUANTITY"),
             ("memory<1", "unsupported eviction signal \"memory\""),
             ("memory.available<1,memory.available<2", "duplicate eviction threshold"),
@@ -159,14 +164,14 @@ mod tests {
             ("memory.available<x%", "not a percentage"),
             ("memory.available<x", "quantities must match"),
         ];
-        for (text, why) in wrong {
+        for (text, expected) in invalid {
             let error = text.parse::<Thresholds>().unwrap_err().to_string();
-            assert!(error.contains(why), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn less_than_the_least_is_too_little() {
+    fn threshold_is_met_below_minimum() {
         // threshold, available, capacity, met
         let cases = [
             ("memory.available<100Mi", 100 << 20, 1 << 30, false),
@@ -181,7 +186,7 @@ mod tests {
             let threshold = &thresholds.0[0];
             let observations = Observations::from([(threshold.signal, Observed { available, capacity })]);
             assert_eq!(thresholds.met(&observations).count() == 1, met, "{text} {available}");
-            assert_eq!(thresholds.met(&Observations::new()).count(), 0, "what cannot be read is not scarce");
+            assert_eq!(thresholds.met(&Observations::new()).count(), 0, "missing measurements do not meet a threshold");
         }
     }
 }

@@ -1,6 +1,4 @@
-//! Runs a program in a container and looks at how it ends.
-//!
-//! In: a command. Out: the start of what it printed; its exit code decides. Never: a shell (the command is not a line of one).
+//! Runs exec probes and hooks. The command is executed directly, without a shell.
 
 use std::pin::pin;
 
@@ -11,21 +9,26 @@ use tokio::io::{AsyncReadExt, copy, sink};
 use tokio::time::timeout;
 
 use super::http::Purpose;
-use super::{Answered, Endpoint, Failure};
+use super::{HandlerResult, Endpoint, Failure};
 use crate::context::Context;
 use crate::limits::{HANDLER_OUTPUT_GRACE, PROBE_BODY_BYTES};
 
-/// Success when it ends with 0.
-pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction, purpose: Purpose) -> Answered {
+/// Runs the command in the container and returns the start of its output.
+///
+/// # Errors
+///
+/// Returns [`Failure::Unhealthy`] for a non-zero exit code and [`Failure::Internal`] if the command
+/// cannot be run.
+pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction, purpose: Purpose) -> HandlerResult {
     let args = action.command.clone().unwrap_or_default();
-    // A probe that took too long is not left running: the next ones would pile up.
-    let specification = ExecSpec { args, ends_with_caller: true, ..ExecSpec::default() };
-    let broken = |error: piecework_runtime::Error| Failure::Broken(error.to_string());
-    let process = context.runtime.exec(endpoint.id, &specification).await.map_err(broken)?;
-    let (mut printed, mut complaints, mut exit) = (Vec::new(), Vec::new(), process.exit);
+    // Kill a probe that times out, or its processes would pile up.
+    let spec = ExecSpec { args, kill_on_drop: true, ..ExecSpec::default() };
+    let internal = |error: piecework_runtime::Error| Failure::Internal(error.to_string());
+    let process = context.runtime.exec(endpoint.id, &spec).await.map_err(internal)?;
+    let (mut stdout_bytes, mut stderr_bytes, mut exit) = (Vec::new(), Vec::new(), process.exit);
     let (mut stdout, mut stderr) = (process.stdout, process.stderr);
     let code = {
-        let mut output = pin!(join(start_of(&mut stdout, &mut printed), start_of(&mut stderr, &mut complaints)));
+        let mut output = pin!(join(capture_prefix(&mut stdout, &mut stdout_bytes), capture_prefix(&mut stderr, &mut stderr_bytes)));
         tokio::select! {
             biased;
             _ = &mut output => exit.await,
@@ -35,20 +38,21 @@ pub async fn run(context: &Context, endpoint: Endpoint<'_>, action: &ExecAction,
             }
         }
     };
-    // What a hook has left running would die of its next line. These tasks end with the container; those of probes would pile up.
+    // Keep draining a hook's output, or its background processes would die on their next write.
+    // These tasks last until the container exits, so they would pile up for probes.
     for mut stream in [stdout, stderr].into_iter().flatten().filter(|_| purpose == Purpose::Lifecycle) {
         tokio::spawn(async move { copy(&mut stream, &mut sink()).await });
     }
-    // To the letter: whoever matches an Event's message finds what the program printed.
-    let text = [printed, complaints].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    if code.map_err(broken)? == 0 { Ok(text) } else { Err(Failure::Answered(text)) }
+    // Keep the output verbatim, since clients match on Event messages.
+    let text = [stdout_bytes, stderr_bytes].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    if code.map_err(internal)? == 0 { Ok(text) } else { Err(Failure::Unhealthy(text)) }
 }
 
-/// The first bytes; the rest is read, so that the program is not held up, and dropped.
-async fn start_of(stream: &mut Option<Output>, bytes: &mut Vec<u8>) {
+/// Captures the first `PROBE_BODY_BYTES` and discards the rest, so that the process does not block.
+async fn capture_prefix(stream: &mut Option<Output>, bytes: &mut Vec<u8>) {
     let Some(stream) = stream else { return };
     let limit = u64::try_from(PROBE_BODY_BYTES).unwrap_or(u64::MAX);
-    // A stream that breaks has said all that it will.
+    // Treat a read error as end of output.
     let _ = copy(&mut (&mut *stream).take(limit), bytes).await;
     let _ = copy(stream, &mut sink()).await;
 }

@@ -16,18 +16,19 @@ use tonic::{Code, Status, body::Body};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
 use super::http::Purpose;
-use super::{Answered, Failure, authority, tcp};
+use super::{HandlerResult, Failure, authority, tcp};
 use crate::limits::{GRPC_CONNECT_RETRY, PROBE_BODY_BYTES};
 
 /// The response headers and trailers that a health check needs. Containers are untrusted, so
 /// nothing else reaches the gRPC client.
 const ALLOWED_HEADERS: [&str; 4] = ["content-type", "grpc-encoding", "grpc-message", "grpc-status"];
 
-/// For tasks that end with the probe. Left alone they wait until the container has read all that is for it, which it need never do.
+/// An executor whose tasks are aborted with the probe. Otherwise they could wait forever for the
+/// container to read pending data.
 #[derive(Clone)]
-struct Scoped(Weak<Mutex<JoinSet<()>>>);
+struct ScopedExecutor(Weak<Mutex<JoinSet<()>>>);
 
-impl<F: Future + Send + 'static> Executor<F> for Scoped {
+impl<F: Future + Send + 'static> Executor<F> for ScopedExecutor {
     fn execute(&self, task: F) {
         if let Some(tasks) = self.0.upgrade() {
             tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(async { drop(task.await) });
@@ -35,25 +36,29 @@ impl<F: Future + Send + 'static> Executor<F> for Scoped {
     }
 }
 
-/// Success when the service is SERVING. `connected` becomes true on the way; until then it tries again, without end: the caller limits the
-/// time.
-pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool) -> Answered {
+/// Checks that `service` is SERVING. Connecting is retried indefinitely, so the caller must apply a
+/// timeout; `connected` is set once it succeeds.
+///
+/// # Errors
+///
+/// Fails if the RPC fails or reports another status.
+pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool) -> HandlerResult {
     let stream = loop {
         match tcp::connect(host, port).await {
             Ok(stream) => break stream,
-            Err(broken @ Failure::Broken(_)) => return Err(broken),
-            Err(Failure::Answered(_)) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
+            Err(internal @ Failure::Internal(_)) => return Err(internal),
+            Err(Failure::Unhealthy(_)) => tokio::time::sleep(GRPC_CONNECT_RETRY).await,
         }
     };
     connected.store(true, Ordering::Relaxed);
     let tasks = Arc::default();
-    let executor = Scoped(Arc::downgrade(&tasks));
+    let executor = ScopedExecutor(Arc::downgrade(&tasks));
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(executor.clone(), TokioIo::new(stream)).await.map_err(to_failure)?;
     executor.execute(connection);
 
-    let origin = Uri::try_from(format!("http://{}", authority(host, port))).map_err(|error| Failure::Broken(error.to_string()))?;
-    let user_agent = HeaderValue::try_from(Purpose::Probe.agent()).map_err(|error| Failure::Broken(error.to_string()))?;
+    let origin = Uri::try_from(format!("http://{}", authority(host, port))).map_err(|error| Failure::Internal(error.to_string()))?;
+    let user_agent = HeaderValue::try_from(Purpose::Probe.user_agent()).map_err(|error| Failure::Internal(error.to_string()))?;
     let transport = tower::service_fn(move |mut request: Request<Body>| {
         request.headers_mut().insert(USER_AGENT, user_agent.clone());
         let response = sender.send_request(request);
@@ -63,7 +68,7 @@ pub async fn check(host: &str, port: u16, service: &str, connected: &AtomicBool)
     let response = client.check(HealthCheckRequest { service: service.to_owned() }).await.map_err(describe_status)?;
     match response.get_ref().status() {
         ServingStatus::Serving => Ok("service healthy".into()),
-        status => Err(Failure::Answered(format!("service unhealthy (responded with {:?})", status.as_str_name()))),
+        status => Err(Failure::Unhealthy(format!("service unhealthy (responded with {:?})", status.as_str_name()))),
     }
 }
 
@@ -87,7 +92,7 @@ fn describe_status(status: Status) -> Failure {
     let message = status.message();
     match status.code() {
         Code::Unimplemented => {
-            Failure::Answered(format!("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"))
+            Failure::Unhealthy(format!("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"))
         }
         // The only error code that grpc-go spells differently.
         Code::Cancelled => to_failure(format!("rpc error: code = Canceled desc = {message}")),
@@ -96,7 +101,7 @@ fn describe_status(status: Status) -> Failure {
 }
 
 fn to_failure(error: impl std::fmt::Display) -> Failure {
-    Failure::Answered(format!("error: health rpc probe failed: {error}"))
+    Failure::Unhealthy(format!("error: health rpc probe failed: {error}"))
 }
 
 #[cfg(test)]
@@ -109,7 +114,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_without_end_is_not_read() {
+    async fn rejects_unbounded_response() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         tokio::spawn(async move {
@@ -120,12 +125,12 @@ mod tests {
             let stream = TokioIo::new(listener.accept().await.unwrap().0);
             hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(stream, endless).await
         });
-        let answered = check("127.0.0.1", port, "", &AtomicBool::new(false)).await;
-        assert!(matches!(&answered, Err(Failure::Answered(why)) if why.contains("length limit")), "{answered:?}");
+        let result = check("127.0.0.1", port, "", &AtomicBool::new(false)).await;
+        assert!(matches!(&result, Err(Failure::Unhealthy(message)) if message.contains("length limit")), "{result:?}");
     }
 
     /// Probes a server that sends `body` and `trailers`, or a trailers-only response if `body` is empty.
-    async fn probe(body: &'static [u8], trailers: &[(&'static str, &'static str)]) -> Answered {
+    async fn probe(body: &'static [u8], trailers: &[(&'static str, &'static str)]) -> HandlerResult {
         let trailers: HeaderMap =
             trailers.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect();
         let service = hyper::service::service_fn(move |request: Request<Incoming>| {

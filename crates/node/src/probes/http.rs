@@ -1,7 +1,7 @@
-//! One HTTP GET to a container.
+//! Runs `httpGet` probes and hooks.
 //!
-//! In: `httpGet` of a probe or hook. Out: the status and the start of the body. Never: verifies a certificate (the API says probes do not);
-//! follows a redirect to another host.
+//! As the API specifies, TLS certificates are not verified and only same-host redirects are
+//! followed.
 
 use std::sync::Arc;
 
@@ -20,12 +20,12 @@ use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
 use super::{Endpoint, Failure, authority, port, tcp};
-use crate::limits::{PROBE_BODY_BYTES, PROBE_REDIRECTS};
+use crate::limits::{PROBE_BODY_BYTES, MAX_PROBE_REDIRECTS};
 
-/// What is escaped in a path as people write it. Not `%`: they may have done so themselves.
-const NOT_IN_URLS: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
+/// Characters to escape in a path. `%` is excluded because the path may already be escaped.
+const PATH_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 
-/// Why a container is asked: it sees that in the client's name.
+/// Distinguishes probes from lifecycle hooks, for example in the `User-Agent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     Probe,
@@ -33,65 +33,74 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    /// `kube-probe/1.37`: applications know probes by it.
-    pub fn agent(self) -> String {
+    /// Returns the `User-Agent`, such as `kube-probe/1.37`, by which applications recognize probes.
+    pub fn user_agent(self) -> String {
         let version: Vec<&str> = GIT_VERSION.trim_start_matches('v').split('.').take(2).collect();
         format!("kube-{}/{}", if self == Purpose::Probe { "probe" } else { "lifecycle" }, version.join("."))
     }
 }
 
-/// A container's answer.
+/// The status and truncated body of an HTTP response.
 #[derive(Debug)]
 pub struct Reply {
     pub status: u16,
     pub body: String,
 }
 
-/// Where one request goes.
+/// The target of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct Target {
     tls: bool,
     host: String,
     port: u16,
     path: String,
 }
 
-impl Place {
+impl Target {
     fn url(&self) -> String {
         format!("{}://{}{}", if self.tls { "https" } else { "http" }, authority(&self.host, self.port), self.path)
     }
 }
 
-/// What the action names, as messages have it.
+/// Returns the action's URL for use in messages.
+///
+/// # Errors
+///
+/// Fails if the port cannot be resolved.
 pub fn url(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<String, Failure> {
-    Ok(place(endpoint, action)?.url())
+    Ok(resolve_target(endpoint, action)?.url())
 }
 
-fn place(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Place, Failure> {
+fn resolve_target(endpoint: Endpoint<'_>, action: &HTTPGetAction) -> Result<Target, Failure> {
     let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address);
     let path = action.path.as_deref().filter(|path| !path.is_empty()).unwrap_or("/");
-    let path = format!("{}{}", if path.starts_with('/') { "" } else { "/" }, utf8_percent_encode(path, NOT_IN_URLS));
+    let path = format!("{}{}", if path.starts_with('/') { "" } else { "/" }, utf8_percent_encode(path, PATH_ESCAPES));
     let port = port(endpoint.container, &action.port)?;
-    Ok(Place { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
+    Ok(Target { tls: action.scheme.as_deref() == Some("HTTPS"), host: host.to_owned(), port, path })
 }
 
-/// Asks, following redirects on the same host.
+/// Sends the GET request, following redirects on the same host.
+///
+/// # Errors
+///
+/// Fails if the action is invalid, the request fails, or there are too many redirects. An error
+/// status is not a failure.
 pub async fn get(endpoint: Endpoint<'_>, action: &HTTPGetAction, purpose: Purpose) -> Result<Reply, Failure> {
-    let mut place = place(endpoint, action)?;
-    for _ in 0..PROBE_REDIRECTS {
-        let response = request(&place, action, purpose).await?;
+    let mut target = resolve_target(endpoint, action)?;
+    for _ in 0..MAX_PROBE_REDIRECTS {
+        let response = request(&target, action, purpose).await?;
         let status = response.status().as_u16();
-        let next = response.status().is_redirection().then(|| redirect(&place, response.headers().get(LOCATION)?.to_str().ok()?)).flatten();
+        let next = response.status().is_redirection().then(|| redirect(&target, response.headers().get(LOCATION)?.to_str().ok()?)).flatten();
         match next {
-            Some(next) => place = next,
-            None => return Ok(Reply { status, body: start_of(response).await }),
+            Some(next) => target = next,
+            None => return Ok(Reply { status, body: read_body_prefix(response).await }),
         }
     }
-    Err(Failure::Answered(format!("stopped after {PROBE_REDIRECTS} redirects")))
+    Err(Failure::Unhealthy(format!("stopped after {MAX_PROBE_REDIRECTS} redirects")))
 }
 
-/// The new place, if it is on the same host.
-fn redirect(from: &Place, location: &str) -> Option<Place> {
+/// Resolves a redirect, or returns `None` if it leaves the host.
+fn redirect(from: &Target, location: &str) -> Option<Target> {
     let from_url = Url::parse(&from.url()).ok()?;
     let target = from_url.join(location).ok().filter(|target| target.host() == from_url.host())?;
     let tls = match target.scheme() {
@@ -100,45 +109,45 @@ fn redirect(from: &Place, location: &str) -> Option<Place> {
         _ => return None,
     };
     let path = target[Position::BeforePath..Position::AfterQuery].to_owned();
-    Some(Place { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
+    Some(Target { tls, host: from.host.clone(), port: target.port_or_known_default()?, path })
 }
 
-async fn request(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Result<Response<Incoming>, Failure> {
-    let url = place.url();
-    let answered = |error: &dyn std::fmt::Display| Failure::Answered(format!("Get {url:?}: {error}"));
-    let exchanged = |error: hyper::Error| if error.is_incomplete_message() { answered(&"EOF") } else { answered(&error) };
-    let request = build(place, action, purpose).map_err(|error| Failure::Broken(format!("Get {url:?}: {error}")))?;
-    let stream = tcp::connect(&place.host, place.port).await.map_err(|failure| match failure {
-        Failure::Answered(text) => answered(&text),
-        broken => broken,
+async fn request(target: &Target, action: &HTTPGetAction, purpose: Purpose) -> Result<Response<Incoming>, Failure> {
+    let url = target.url();
+    let unhealthy = |error: &dyn std::fmt::Display| Failure::Unhealthy(format!("Get {url:?}: {error}"));
+    let describe = |error: hyper::Error| if error.is_incomplete_message() { unhealthy(&"EOF") } else { unhealthy(&error) };
+    let request = build_request(target, action, purpose).map_err(|error| Failure::Internal(format!("Get {url:?}: {error}")))?;
+    let stream = tcp::connect(&target.host, target.port).await.map_err(|failure| match failure {
+        Failure::Unhealthy(text) => unhealthy(&text),
+        internal => internal,
     })?;
-    if !place.tls {
-        return exchange(stream, request).await.map_err(exchanged);
+    if !target.tls {
+        return exchange(stream, request).await.map_err(describe);
     }
-    let name = ServerName::try_from(place.host.clone()).map_err(|error| Failure::Broken(error.to_string()))?;
-    let config = insecure_tls::client_config().map_err(|error| Failure::Broken(error.to_string()))?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| answered(&error))?;
-    exchange(stream, request).await.map_err(exchanged)
+    let name = ServerName::try_from(target.host.clone()).map_err(|error| Failure::Internal(error.to_string()))?;
+    let config = insecure_tls::client_config().map_err(|error| Failure::Internal(error.to_string()))?;
+    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| unhealthy(&error))?;
+    exchange(stream, request).await.map_err(describe)
 }
 
-fn build(place: &Place, action: &HTTPGetAction, purpose: Purpose) -> Result<Request<Empty<Bytes>>, hyper::http::Error> {
-    let mut request = Request::get(&place.path).header(CONNECTION, "close").body(Empty::new())?;
+fn build_request(target: &Target, action: &HTTPGetAction, purpose: Purpose) -> Result<Request<Empty<Bytes>>, hyper::http::Error> {
+    let mut request = Request::get(&target.path).header(CONNECTION, "close").body(Empty::new())?;
     let headers = request.headers_mut();
-    headers.insert(HOST, HeaderValue::try_from(authority(&place.host, place.port))?);
-    headers.insert(USER_AGENT, HeaderValue::try_from(purpose.agent())?);
+    headers.insert(HOST, HeaderValue::try_from(authority(&target.host, target.port))?);
+    headers.insert(USER_AGENT, HeaderValue::try_from(purpose.user_agent())?);
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
-    let mut own = std::collections::HashSet::new();
+    let mut overridden = std::collections::HashSet::new();
     for header in action.http_headers.iter().flatten() {
         let (name, value) = (HeaderName::try_from(header.name.as_str())?, HeaderValue::try_from(header.value.as_str())?);
-        // The Pod's headers go before ours, and may repeat.
-        if own.contains(&name) {
+        // The Pod's headers override the defaults and may repeat.
+        if overridden.contains(&name) {
             headers.try_append(name, value)?;
         } else if value.is_empty() && (name == USER_AGENT || name == ACCEPT) {
             headers.remove(&name);
         } else {
-            // `insert` panics when there are too many.
+            // Unlike `insert`, this does not panic on too many headers.
             headers.try_insert(name.clone(), value)?;
-            own.insert(name);
+            overridden.insert(name);
         }
     }
     Ok(request)
@@ -154,8 +163,8 @@ async fn exchange(
     sender.send_request(request).await
 }
 
-/// The first bytes of the body; the rest is not read.
-async fn start_of(response: Response<Incoming>) -> String {
+/// Reads up to `PROBE_BODY_BYTES` of the body.
+async fn read_body_prefix(response: Response<Incoming>) -> String {
     let mut body = response.into_body();
     let mut bytes = Vec::new();
     while bytes.len() < PROBE_BODY_BYTES {
@@ -175,7 +184,7 @@ mod tests {
 
     #[test]
     fn redirects_stay_on_the_host() {
-        let from = Place { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
+        let from = Target { tls: false, host: "10.0.0.1".into(), port: 8080, path: "/a/b".into() };
         let cases = [
             ("/ok?x=1", Some((false, 8080, "/ok?x=1"))),
             ("c d/", Some((false, 8080, "/a/c%20d/"))),
@@ -187,23 +196,23 @@ mod tests {
             ("//example.com/", None),
             ("ftp://10.0.0.1/", None),
         ];
-        for (location, wanted) in cases {
-            let got = redirect(&from, location);
-            assert_eq!(got.as_ref().map(|place| (place.tls, place.port, place.path.as_str())), wanted, "{location}");
+        for (location, expected) in cases {
+            let actual = redirect(&from, location);
+            assert_eq!(actual.as_ref().map(|target| (target.tls, target.port, target.path.as_str())), expected, "{location}");
         }
     }
 
     #[test]
-    fn headers_of_the_pod_win() {
+    fn pod_headers_override_defaults() {
         let action: HTTPGetAction = serde_json::from_value(serde_json::json!({"port": 80, "httpHeaders": [
             {"name": "Host", "value": "example.com"}, {"name": "X-A", "value": "1"}, {"name": "x-a", "value": "2"}, {"name": "User-Agent", "value": ""}]}))
         .unwrap();
-        let place = Place { tls: false, host: "::1".into(), port: 80, path: "/p".into() };
-        let request = build(&place, &action, Purpose::Probe).unwrap();
+        let target = Target { tls: false, host: "::1".into(), port: 80, path: "/p".into() };
+        let request = build_request(&target, &action, Purpose::Probe).unwrap();
         assert_eq!(request.headers()["host"], "example.com");
         assert_eq!(request.headers().get_all("x-a").iter().count(), 2);
         assert!(!request.headers().contains_key("user-agent"));
         assert_eq!(request.headers()["accept"], "*/*");
-        assert_eq!((Purpose::Probe.agent().as_str(), Purpose::Lifecycle.agent().as_str()), ("kube-probe/1.37", "kube-lifecycle/1.37"));
+        assert_eq!((Purpose::Probe.user_agent().as_str(), Purpose::Lifecycle.user_agent().as_str()), ("kube-probe/1.37", "kube-lifecycle/1.37"));
     }
 }

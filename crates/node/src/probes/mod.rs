@@ -12,49 +12,53 @@ mod tcp;
 use k8s_openapi::api::core::v1::Container;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// The container that is asked.
+/// The container that a probe or hook targets.
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint<'a> {
     pub container: &'a Container,
-    /// Of the run, for the runtime.
+    /// The runtime's ID of the current attempt.
     pub id: &'a str,
-    /// The Pod's address as this machine reaches it.
+    /// The Pod's address as reachable from the host.
     pub address: &'a str,
 }
 
-/// A question without a good answer.
+/// A failed probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// The container said no, or nothing in time.
-    Answered(String),
-    /// It could not be asked.
-    Broken(String),
+    /// The container reported a failure or did not respond in time.
+    Unhealthy(String),
+    /// The handler could not be executed.
+    Internal(String),
 }
 
 impl Failure {
     pub fn text(&self) -> &str {
         match self {
-            Failure::Answered(text) | Failure::Broken(text) => text,
+            Failure::Unhealthy(text) | Failure::Internal(text) => text,
         }
     }
 }
 
-/// What a container answered.
-pub type Answered = Result<String, Failure>;
+/// The output of a probe or hook handler.
+pub type HandlerResult = Result<String, Failure>;
 
-/// The number of a port that may be given by its name in the container. Errors in upstream's words.
+/// Resolves a numeric or named container port.
+///
+/// # Errors
+///
+/// Returns upstream's message if the name is unknown or the number is out of range.
 pub fn port(container: &Container, port: &IntOrString) -> Result<u16, Failure> {
     let number = match port {
         IntOrString::Int(number) => *number,
         IntOrString::String(name) => {
             let ports = container.ports.iter().flatten();
-            let named = ports.filter(|known| known.name.as_ref() == Some(name)).map(|known| known.container_port).next();
-            let unknown = || Failure::Broken(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
+            let named = ports.filter(|candidate| candidate.name.as_ref() == Some(name)).map(|candidate| candidate.container_port).next();
+            let unknown = || Failure::Internal(format!("strconv.Atoi: parsing {name:?}: invalid syntax"));
             named.or_else(|| name.parse().ok()).ok_or_else(unknown)?
         }
     };
     let valid = u16::try_from(number).ok().filter(|number| *number != 0);
-    valid.ok_or_else(|| Failure::Broken(format!("invalid port number: {number}")))
+    valid.ok_or_else(|| Failure::Internal(format!("invalid port number: {number}")))
 }
 
 /// `host:port`, with brackets around an IPv6 address.
@@ -79,8 +83,8 @@ mod tests {
             (IntOrString::Int(0), None),
             (IntOrString::Int(70_000), None),
         ];
-        for (asked, wanted) in cases {
-            assert_eq!(port(&container, &asked).ok(), wanted, "{asked:?}");
+        for (input, expected) in cases {
+            assert_eq!(port(&container, &input).ok(), expected, "{input:?}");
         }
         let unknown = port(&container, &IntOrString::String("nope".into())).unwrap_err();
         assert_eq!(unknown.text(), "strconv.Atoi: parsing \"nope\": invalid syntax");

@@ -1,6 +1,5 @@
-//! Makes one probe of one container.
-//!
-//! In: the kind that `step` chose. Out: one observation; a failure is told as an Event. Never: a schedule, a threshold, a retry.
+//! Executes a single probe and reports failures as Events. Scheduling and thresholds are in
+//! `pod::probe`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,12 +12,12 @@ use super::{Endpoint, Failure, authority, exec, grpc, http, port, tcp};
 use crate::context::Context;
 use crate::context::events;
 use crate::go_duration;
-use crate::limits::PROBED_END_PATIENCE;
+use crate::limits::PROBE_EXIT_WAIT;
 use crate::pod::observed::Observation;
-use crate::pod::probe::{self, Answer, ProbeKind, Thresholds};
-use crate::resolve::expand::expand_words;
+use crate::pod::probe::{self, ProbeResult, ProbeKind, Thresholds};
+use crate::resolve::expand::expand_args;
 
-/// Asks once, within the probe's own timeout.
+/// Runs the probe once, subject to its `timeoutSeconds`.
 pub async fn probe(
     context: &Context,
     pod: &Pod,
@@ -29,81 +28,81 @@ pub async fn probe(
     address: &str,
 ) -> Observation {
     let default = Probe::default();
-    let probe = probe::of(container, kind).unwrap_or(&default);
+    let probe = probe::get(container, kind).unwrap_or(&default);
     let timeout = Duration::try_from(probe::timeout(probe)).unwrap_or_default();
     let endpoint = Endpoint { container, id, address };
     let connected = AtomicBool::new(false);
-    let answered = match tokio::time::timeout(timeout, ask(context, endpoint, probe, &connected)).await {
-        Ok(answered) => answered,
+    let outcome = match tokio::time::timeout(timeout, run_handler(context, endpoint, probe, &connected)).await {
+        Ok(outcome) => outcome,
         Err(_) => {
-            let timeout = go_duration::spell(i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX));
-            Err(Failure::Answered(too_late(endpoint, probe, &timeout, connected.load(Ordering::Relaxed))))
+            let timeout = go_duration::format_millis(i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX));
+            Err(Failure::Unhealthy(timeout_message(endpoint, probe, &timeout, connected.load(Ordering::Relaxed))))
         }
     };
-    // A container that ends takes its probe along, and is reported after it. For that it must not run again. Twice: containerd tells at
-    // once only when it is asked.
-    let has_ended = async || matches!(tokio::time::timeout(PROBED_END_PATIENCE, context.runtime.wait_container(id)).await, Ok(Ok(_)));
-    let is_moot = answered.is_err() && kind != ProbeKind::Readiness && (has_ended().await || has_ended().await);
-    let tell = |reason: &str, message: String| events::warning(context, pod, Some(&container.name), reason, message);
-    let answer = match answered {
+    // An exiting container fails its probe before the exit is reported, which must not trigger a
+    // restart. Check twice, because containerd reports an exit promptly only when queried.
+    let has_exited = async || matches!(tokio::time::timeout(PROBE_EXIT_WAIT, context.runtime.wait_container(id)).await, Ok(Ok(_)));
+    let exited = outcome.is_err() && kind != ProbeKind::Readiness && (has_exited().await || has_exited().await);
+    let warn = |reason: &str, message: String| events::warning(context, pod, Some(&container.name), reason, message);
+    let result = match outcome {
         Ok(warning) => {
             if let Some(text) = warning {
-                tell("ProbeWarning", format!("{} probe warning: {text}", kind.title()));
+                warn("ProbeWarning", format!("{} probe warning: {text}", kind.title()));
             }
-            Answer::Success
+            ProbeResult::Success
         }
-        Err(_) if is_moot => Answer::Unknown,
-        Err(Failure::Answered(text)) => {
-            tell("Unhealthy", format!("{} probe failed: {text}", kind.title()));
-            Answer::Failure
+        Err(_) if exited => ProbeResult::Unknown,
+        Err(Failure::Unhealthy(text)) => {
+            warn("Unhealthy", format!("{} probe failed: {text}", kind.title()));
+            ProbeResult::Failure
         }
-        Err(Failure::Broken(text)) => {
-            tell("Unhealthy", format!("{} probe errored and resulted in unknown state: {text}", kind.title()));
-            Answer::Unknown
+        Err(Failure::Internal(text)) => {
+            warn("Unhealthy", format!("{} probe errored and resulted in unknown state: {text}", kind.title()));
+            ProbeResult::Unknown
         }
     };
     let at = context.clock.now();
-    Observation::Probed { container: container.name.clone(), attempt, kind, answer, thresholds: Thresholds::from(probe), at }
+    Observation::Probed { container: container.name.clone(), attempt, kind, result, thresholds: Thresholds::from(probe), at }
 }
 
-/// `Ok` with a text: a success that is worth a warning.
-async fn ask(context: &Context, endpoint: Endpoint<'_>, probe: &Probe, connected: &AtomicBool) -> Result<Option<String>, Failure> {
+/// Runs the probe's handler. `Ok(Some(_))` is a success with a warning.
+async fn run_handler(context: &Context, endpoint: Endpoint<'_>, probe: &Probe, connected: &AtomicBool) -> Result<Option<String>, Failure> {
     if let Some(action) = &probe.exec {
-        return exec::run(context, endpoint, &expanded(endpoint.container, action), Purpose::Probe).await.map(|_| None);
+        return exec::run(context, endpoint, &expand_command(endpoint.container, action), Purpose::Probe).await.map(|_| None);
     }
     if let Some(action) = &probe.http_get {
         let reply = http::get(endpoint, action, Purpose::Probe).await?;
         return match reply.status {
             200..300 => Ok(None),
             300..400 => Ok(Some(format!("Probe terminated redirects, Response body: {}", reply.body))),
-            status => Err(Failure::Answered(format!("HTTP probe failed with statuscode: {status}"))),
+            status => Err(Failure::Unhealthy(format!("HTTP probe failed with statuscode: {status}"))),
         };
     }
     if let Some(action) = &probe.tcp_socket {
         return tcp::check(host(endpoint, action), port(endpoint.container, &action.port)?).await.map(|_| None);
     }
     if let Some(action) = &probe.grpc {
-        let port = u16::try_from(action.port).map_err(|_| Failure::Broken(format!("invalid port number: {}", action.port)))?;
+        let port = u16::try_from(action.port).map_err(|_| Failure::Internal(format!("invalid port number: {}", action.port)))?;
         return grpc::check(endpoint.address, port, action.service.as_deref().unwrap_or_default(), connected).await.map(|_| None);
     }
-    Err(Failure::Broken("the probe has no handler".into()))
+    Err(Failure::Internal("the probe has no handler".into()))
 }
 
 fn host<'a>(endpoint: Endpoint<'a>, action: &'a TCPSocketAction) -> &'a str {
     action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(endpoint.address)
 }
 
-/// `$(NAME)` stands for variables whose values the container itself names; of others nothing is known here.
-fn expanded(container: &Container, action: &ExecAction) -> ExecAction {
+/// Expands `$(NAME)` in the command, using only the literal values in the container's `env`.
+fn expand_command(container: &Container, action: &ExecAction) -> ExecAction {
     let variables = container.env.iter().flatten().map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
     let variables: BTreeMap<String, String> = variables.collect();
-    ExecAction { command: action.command.as_ref().map(|words| expand_words(words, &variables)) }
+    ExecAction { command: action.command.as_ref().map(|args| expand_args(args, &variables)) }
 }
 
-/// What upstream says of a probe that took longer than its `timeoutSeconds`. `connected`: a gRPC probe had come as far as that.
-fn too_late(endpoint: Endpoint<'_>, probe: &Probe, timeout: &str, connected: bool) -> String {
+/// Returns upstream's timeout message. `connected` is `true` if a gRPC probe had connected.
+fn timeout_message(endpoint: Endpoint<'_>, probe: &Probe, timeout: &str, connected: bool) -> String {
     if let Some(action) = &probe.exec {
-        let command = expanded(endpoint.container, action).command.unwrap_or_default().join(" ");
+        let command = expand_command(endpoint.container, action).command.unwrap_or_default().join(" ");
         return format!("command timed out: {command:?} timed out after {timeout}");
     }
     if let Some(url) = probe.http_get.as_ref().and_then(|action| http::url(endpoint, action).ok()) {
@@ -117,8 +116,8 @@ fn too_late(endpoint: Endpoint<'_>, probe: &Probe, timeout: &str, connected: boo
     if connected {
         return format!("timeout: health rpc did not complete within {timeout}");
     }
-    let place = probe.grpc.as_ref().map(|action| format!("{}:{}", endpoint.address, action.port)).unwrap_or_default();
-    format!("timeout: failed to connect service {place:?} within {timeout}: context deadline exceeded")
+    let address = probe.grpc.as_ref().map(|action| format!("{}:{}", endpoint.address, action.port)).unwrap_or_default();
+    format!("timeout: failed to connect service {address:?} within {timeout}: context deadline exceeded")
 }
 
 #[cfg(test)]
@@ -129,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn late_answers_in_upstreams_words() {
+    fn timeout_messages_match_upstream() {
         let container: Container =
             piecework_codec::from_value(json!({"name": "c", "env": [{"name": "F", "value": "/f"}, {"name": "P", "valueFrom": {}}]}))
                 .unwrap();
@@ -143,10 +142,10 @@ mod tests {
             (json!({"tcpSocket": {"port": 80}}), "dial tcp 10.0.0.9:80: i/o timeout"),
             (json!({"grpc": {"port": 80}}), "timeout: failed to connect service \"10.0.0.9:80\" within 2s: context deadline exceeded"),
         ];
-        for (probe, wanted) in cases {
-            assert_eq!(too_late(endpoint, &serde_json::from_value(probe).unwrap(), "2s", false), wanted);
+        for (probe, expected) in cases {
+            assert_eq!(timeout_message(endpoint, &serde_json::from_value(probe).unwrap(), "2s", false), expected);
         }
         let grpc = serde_json::from_value(json!({"grpc": {"port": 80}})).unwrap();
-        assert_eq!(too_late(endpoint, &grpc, "1m0s", true), "timeout: health rpc did not complete within 1m0s");
+        assert_eq!(timeout_message(endpoint, &grpc, "1m0s", true), "timeout: health rpc did not complete within 1m0s");
     }
 }

@@ -1,27 +1,30 @@
-//! Opens a TCP connection to a container, and closes it.
-//!
-//! In: host and port. Out: whether something listens. Never: a byte of data.
+//! TCP probes and connection setup for the other network handlers.
 
 use std::io;
 
 use piecework_runtime::bridge_netns;
 use tokio::net::TcpStream;
 
-use super::{Answered, Failure, authority};
+use super::{HandlerResult, Failure, authority};
 
-/// Connects.
+/// Connects to a container.
+///
+/// # Errors
+///
+/// Returns [`Failure::Internal`] if the agent is out of file descriptors or memory, and
+/// [`Failure::Unhealthy`] for other errors.
 pub async fn connect(host: &str, port: u16) -> Result<TcpStream, Failure> {
     let authority = authority(host, port);
     bridge_netns::connect(&authority).await.map_err(|error| {
-        let text = format!("dial tcp {authority}: {}", reason(&error));
-        // What the agent has run out of says nothing of the container.
-        let own = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS));
-        if own { Failure::Broken(text) } else { Failure::Answered(text) }
+        let text = format!("dial tcp {authority}: {}", format_error(&error));
+        // Resource exhaustion in the agent is not the container's fault.
+        let is_internal = matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS));
+        if is_internal { Failure::Internal(text) } else { Failure::Unhealthy(text) }
     })
 }
 
-/// As Kubernetes' own probes say it: scripts look for `connect: connection refused`.
-fn reason(error: &io::Error) -> String {
+/// Formats the error like the kubelet, since scripts match on `connect: connection refused`.
+fn format_error(error: &io::Error) -> String {
     let text = error.to_string();
     match error.raw_os_error() {
         Some(number) => format!("connect: {}", text.strip_suffix(&format!(" (os error {number})")).unwrap_or(&text).to_lowercase()),
@@ -29,8 +32,12 @@ fn reason(error: &io::Error) -> String {
     }
 }
 
-/// Success when the connection opens.
-pub async fn check(host: &str, port: u16) -> Answered {
+/// Checks that a connection can be opened.
+///
+/// # Errors
+///
+/// See [`connect`].
+pub async fn check(host: &str, port: u16) -> HandlerResult {
     connect(host, port).await.map(|_| String::new())
 }
 
@@ -39,11 +46,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_read_as_upstreams() {
+    fn errors_match_upstream() {
         let cases = [(111, "connect: connection refused"), (113, "connect: no route to host"), (101, "connect: network is unreachable")];
-        for (number, wanted) in cases {
-            assert_eq!(reason(&io::Error::from_raw_os_error(number)), wanted);
+        for (number, expected) in cases {
+            assert_eq!(format_error(&io::Error::from_raw_os_error(number)), expected);
         }
-        assert_eq!(reason(&io::Error::other("no such host")), "no such host");
+        assert_eq!(format_error(&io::Error::other("no such host")), "no such host");
     }
 }

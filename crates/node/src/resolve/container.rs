@@ -1,81 +1,83 @@
-//! One attempt of one container, as the runtime takes it.
-//!
-//! In: the Pod, the image, sources, facts of the node, directories. Out: `ContainerSpec` and the volumes to prepare, or why not.
-//! Never: I/O; a Kubernetes type in what it returns.
+//! Builds the runtime's `ContainerSpec` and the volume plan for one container attempt.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_api::pod::APP_ARMOR_OF_CONTAINER;
+use piecework_api::pod::APP_ARMOR_ANNOTATION_PREFIX;
 use piecework_images::Image;
 use piecework_runtime::{ContainerSpec, Mount, Seccomp, Security};
 
 use super::downward::NodeFacts;
-use super::projected::Origin;
+use super::projected::VolumeInputs;
 use super::sources::Sources;
 use super::volumes::{self, Plan};
-use super::{ConfigError, Unmade, environment, mount_options, process};
+use super::{ConfigError, ResolveError, environment, mount_options, process};
 use crate::network::service_links::Link;
 use crate::pod::resources;
-use crate::pod::spec::title;
+use crate::pod::spec::display_name;
 
-/// Where the file that holds the termination message is, when the Pod does not say.
+/// Default `terminationMessagePath`.
 const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 
-/// Everything that one attempt is made of.
-pub struct Ingredients<'a> {
+/// Inputs to [`container_spec`].
+pub struct ContainerInputs<'a> {
     pub pod: &'a Pod,
     pub container: &'a Container,
     pub attempt: u32,
     pub image: &'a Image,
     pub sources: &'a Sources,
     pub facts: &'a NodeFacts,
-    /// Services that the container is told of.
+    /// Services to expose as environment variables.
     pub links: &'a [Link],
-    pub volumes: volumes::Places,
+    pub volumes: volumes::VolumeDirs,
     pub log_path: PathBuf,
     /// Where `localhostProfile` looks for seccomp profiles.
     pub seccomp_profiles: PathBuf,
 }
 
-/// Path-safe and unique on this machine; container names hold no underscore.
+/// Builds a container ID that is path-safe and unique on the node. Container names cannot contain
+/// underscores.
 pub fn container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
     format!("{pod_uid}_{container}_{attempt}")
 }
 
-/// The specification of one attempt.
-pub fn container_spec(from: &Ingredients<'_>) -> Result<(ContainerSpec, Plan), Unmade> {
-    let spec = from.pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
-    let uid = from.pod.metadata.uid.clone().unwrap_or_default();
-    let config = &from.image.config;
-    let env = environment::environment(from.pod, from.container, &config.env, from.sources, from.facts, from.links)?;
-    let origin = Origin { pod: from.pod, facts: from.facts, sources: from.sources, taken: volumes::Taken::default() };
-    let volumes = volumes::plan(spec, from.container, &origin, &from.volumes, &env.known)?;
+/// Builds the spec and volume plan for one attempt.
+///
+/// # Errors
+///
+/// Fails if the environment, command, user or a volume cannot be resolved.
+pub fn container_spec(inputs: &ContainerInputs<'_>) -> Result<(ContainerSpec, Plan), ResolveError> {
+    let spec = inputs.pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
+    let uid = inputs.pod.metadata.uid.clone().unwrap_or_default();
+    let config = &inputs.image.config;
+    let env = environment::environment(inputs.pod, inputs.container, &config.env, inputs.sources, inputs.facts, inputs.links)?;
+    let volume_inputs = VolumeInputs { pod: inputs.pod, facts: inputs.facts, sources: inputs.sources, budget: volumes::SizeBudget::default() };
+    let volumes = volumes::plan(spec, inputs.container, &volume_inputs, &inputs.volumes, &env.expandable)?;
     let mut mounts = volumes.mounts.clone();
-    mount_options::complete(&mut mounts, spec, from.container)?;
-    let specification = ContainerSpec {
-        id: container_id(&uid, &from.container.name, from.attempt),
+    mount_options::apply(&mut mounts, spec, inputs.container)?;
+    let runtime_spec = ContainerSpec {
+        id: container_id(&uid, &inputs.container.name, inputs.attempt),
         sandbox: uid,
-        name: from.container.name.clone(),
-        attempt: from.attempt,
-        layers: from.image.layers.clone(),
-        image: image_name(from.container, from.image),
-        image_id: from.image.exact_name().to_owned(),
-        args: process::arguments(from.container, config, &env.known)?,
+        name: inputs.container.name.clone(),
+        attempt: inputs.attempt,
+        layers: inputs.image.layers.clone(),
+        image: image_name(inputs.container, inputs.image),
+        image_id: inputs.image.exact_name().to_owned(),
+        args: process::arguments(inputs.container, config, &env.expandable)?,
         env: env.variables,
-        working_dir: process::working_dir(from.container, config),
-        user: process::user(&title(from.pod), spec, from.container, config)?,
+        working_dir: process::working_dir(inputs.container, config),
+        user: process::user(&display_name(inputs.pod), spec, inputs.container, config)?,
         supplemental_groups: process::supplemental_groups(spec),
         mounts,
-        resources: resources::container_resources(spec, from.container, from.facts.memory_bytes),
-        security: security(from),
-        stdin: from.container.stdin == Some(true),
-        stdin_once: from.container.stdin_once == Some(true),
-        tty: from.container.tty == Some(true),
-        log_path: from.log_path.clone(),
+        resources: resources::container_resources(spec, inputs.container, inputs.facts.memory_bytes),
+        security: security(inputs),
+        stdin: inputs.container.stdin == Some(true),
+        stdin_once: inputs.container.stdin_once == Some(true),
+        tty: inputs.container.tty == Some(true),
+        log_path: inputs.log_path.clone(),
         termination_message_path: Some(
-            from.container
+            inputs.container
                 .termination_message_path
                 .as_deref()
                 .filter(|path| !path.is_empty())
@@ -83,46 +85,47 @@ pub fn container_spec(from: &Ingredients<'_>) -> Result<(ContainerSpec, Plan), U
         ),
         rlimits: Vec::new(),
         image_volumes: image_volumes(&config.volumes, &volumes.mounts),
-        start_matters: from.container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.post_start.is_some()),
-        sees_processes_of: None,
+        always_report_start: inputs.container.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.post_start.is_some()),
+        target_container: None,
     };
-    Ok((specification, volumes))
+    Ok((runtime_spec, volumes))
 }
 
-/// As containerd: a relative path begins at the root, and what the Pod mounts there, which may be a file, takes its place.
+/// Returns the image's volumes, excluding paths that the Pod mounts (possibly as files). As in
+/// containerd, relative paths start at the root.
 fn image_volumes(declared: &[String], mounts: &[Mount]) -> Vec<String> {
-    let taken: BTreeSet<&Path> = mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
-    declared.iter().map(|path| volumes::absolute(path)).filter(|path| !taken.contains(Path::new(path))).collect()
+    let mounted: BTreeSet<&Path> = mounts.iter().map(|mount| Path::new(&mount.target)).chain([Path::new("/")]).collect();
+    declared.iter().map(|path| volumes::absolute(path)).filter(|path| !mounted.contains(Path::new(path))).collect()
 }
 
-/// The normalised reference that the Pod's own text stands for, as container runtimes report it.
+/// Returns the normalized image reference, as container runtimes report it.
 fn image_name(container: &Container, image: &Image) -> String {
-    let asked = container.image.clone().unwrap_or_default();
+    let requested = container.image.clone().unwrap_or_default();
     let tail =
-        if asked.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) { asked.clone() } else { format!("{asked}:latest") };
-    image.references.iter().find(|reference| **reference == tail || reference.ends_with(&format!("/{tail}"))).cloned().unwrap_or(asked)
+        if requested.rsplit('/').next().is_some_and(|last| last.contains([':', '@'])) { requested.clone() } else { format!("{requested}:latest") };
+    image.references.iter().find(|reference| **reference == tail || reference.ends_with(&format!("/{tail}"))).cloned().unwrap_or(requested)
 }
 
-fn security(from: &Ingredients<'_>) -> Security {
-    let own = from.container.security_context.as_ref();
-    let capabilities = own.and_then(|own| own.capabilities.as_ref());
-    let of_pod = from.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-    let profile = own.and_then(|own| own.seccomp_profile.as_ref()).or_else(|| of_pod?.seccomp_profile.as_ref());
+fn security(inputs: &ContainerInputs<'_>) -> Security {
+    let context = inputs.container.security_context.as_ref();
+    let capabilities = context.and_then(|context| context.capabilities.as_ref());
+    let pod_context = inputs.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+    let profile = context.and_then(|context| context.seccomp_profile.as_ref()).or_else(|| pod_context?.seccomp_profile.as_ref());
     Security {
-        read_only_root: own.and_then(|own| own.read_only_root_filesystem) == Some(true),
+        read_only_root: context.and_then(|context| context.read_only_root_filesystem) == Some(true),
         add_capabilities: capabilities.and_then(|list| list.add.clone()).unwrap_or_default(),
         drop_capabilities: capabilities.and_then(|list| list.drop.clone()).unwrap_or_default(),
-        privileged: own.and_then(|own| own.privileged) == Some(true),
+        privileged: context.and_then(|context| context.privileged) == Some(true),
         // As the kubelet has it: only an explicit false sets no_new_privs.
-        allow_privilege_escalation: own.and_then(|own| own.allow_privilege_escalation) != Some(false),
-        unmasked_proc: own.and_then(|own| own.proc_mount.as_deref()) == Some("Unmasked"),
+        allow_privilege_escalation: context.and_then(|context| context.allow_privilege_escalation) != Some(false),
+        unmasked_proc: context.and_then(|context| context.proc_mount.as_deref()) == Some("Unmasked"),
         seccomp: match profile.map(|profile| (profile.type_.as_str(), profile.localhost_profile.as_deref())) {
             Some(("Unconfined", _)) => Seccomp::Unconfined,
-            Some(("Localhost", Some(name))) => Seccomp::Localhost(from.seccomp_profiles.join(name)),
+            Some(("Localhost", Some(name))) => Seccomp::Localhost(inputs.seccomp_profiles.join(name)),
             _ => Seccomp::RuntimeDefault,
         },
-        without_app_armor: disables_app_armor(from.pod, from.container),
-        only_named_groups: of_pod.and_then(|of_pod| of_pod.supplemental_groups_policy.as_deref()) == Some("Strict"),
+        without_app_armor: disables_app_armor(inputs.pod, inputs.container),
+        strict_groups: pod_context.and_then(|pod_context| pod_context.supplemental_groups_policy.as_deref()) == Some("Strict"),
     }
 }
 
@@ -131,7 +134,7 @@ fn disables_app_armor(pod: &Pod, container: &Container) -> bool {
     if let Some(profile) = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref()) {
         return profile.type_ == "Unconfined";
     }
-    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_OF_CONTAINER}{}", container.name)));
+    let annotation = pod.metadata.annotations.as_ref().and_then(|all| all.get(&format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", container.name)));
     if let Some(profile) = annotation.filter(|profile| !profile.is_empty()) {
         return profile == "unconfined";
     }
@@ -149,7 +152,7 @@ mod tests {
     #[test]
     fn the_most_specific_app_armor_setting_applies() {
         let context = |profile: Option<&str>| json!({"appArmorProfile": profile.map(|profile| json!({"type": profile}))});
-        for (of_container, annotation, of_pod, disabled) in [
+        for (container_profile, annotation, pod_profile, disabled) in [
             (Some("RuntimeDefault"), "unconfined", None, false),
             (None, "runtime/default", Some("Unconfined"), false),
             (None, "unconfined", Some("RuntimeDefault"), true),
@@ -158,7 +161,7 @@ mod tests {
         ] {
             let pod = json!({
                 "metadata": {"annotations": {"container.apparmor.security.beta.kubernetes.io/c": annotation}},
-                "spec": {"securityContext": context(of_pod), "containers": [{"name": "c", "securityContext": context(of_container)}]},
+                "spec": {"securityContext": context(pod_profile), "containers": [{"name": "c", "securityContext": context(container_profile)}]},
             });
             let pod: Pod = piecework_codec::from_value(pod).unwrap();
             assert_eq!(disables_app_armor(&pod, &pod.spec.as_ref().unwrap().containers[0]), disabled, "{pod:?}");

@@ -1,23 +1,22 @@
-//! How a Pod finds names: `/etc/resolv.conf` by `dnsPolicy` and `dnsConfig`, its own names, `hostAliases`. Pure.
-//!
-//! In: the Pod, the cluster's DNS server, the host's `resolv.conf`. Out: file contents and names. Never: reads a file.
+//! Builds a Pod's `resolv.conf`, hostname and `/etc/hosts` entries from `dnsPolicy`, `dnsConfig`
+//! and `hostAliases`.
 
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodSpec};
 
 use crate::network::ClusterDns;
 
-/// What resolvers take at most (resolv.conf(5), and upstream's limits). More is left out, last first.
-const NAMESERVERS: usize = 3;
-const SEARCH_DOMAINS: usize = 32;
-const SEARCH_BYTES: usize = 2048;
+/// Resolver limits from resolv.conf(5) and upstream. Excess entries are dropped from the end.
+const MAX_NAMESERVERS: usize = 3;
+const MAX_SEARCH_DOMAINS: usize = 32;
+const MAX_SEARCH_BYTES: usize = 2048;
 /// Names with fewer dots are tried with the search domains first, so that `service.namespace.svc` is found.
 const CLUSTER_NDOTS: &str = "ndots:5";
-/// Longest host name of the kernel, bytes.
-const HOSTNAME_BYTES: usize = 64;
-/// Longest label of a name.
-const LABEL_BYTES: usize = 63;
+/// The kernel's maximum hostname length.
+const MAX_HOSTNAME_BYTES: usize = 64;
+/// Maximum length of a DNS label.
+const MAX_LABEL_BYTES: usize = 63;
 
-/// Whether anything of the host's `resolv.conf` gets into the Pod's.
+/// Returns `true` if [`resolv_conf`] needs the contents of the host's `resolv.conf`.
 pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
     match (policy(spec), cluster) {
         ("None", _) => false,
@@ -26,55 +25,56 @@ pub fn needs_host(spec: &PodSpec, cluster: Option<&ClusterDns>) -> bool {
     }
 }
 
-/// Whether the Pod asks the cluster's server although it has no address of its own.
-pub fn asks_from_host(pod: &Pod) -> bool {
+/// Returns `true` for a `hostNetwork` Pod that uses the cluster's DNS server.
+pub fn uses_cluster_dns_from_host(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true) && policy(spec) == "ClusterFirst")
 }
 
 fn policy(spec: &PodSpec) -> &str {
     match (spec.dns_policy.as_deref().unwrap_or("ClusterFirst"), spec.host_network == Some(true)) {
-        // Kept from before there was the policy below (API reference, PodSpec).
+        // Legacy behavior that predates ClusterFirstWithHostNet (API reference, PodSpec).
         ("ClusterFirst", true) => "Default",
         ("ClusterFirstWithHostNet", _) => "ClusterFirst",
         (policy, _) => policy,
     }
 }
 
-/// Content of the Pod's `resolv.conf`; `None`: the host's. `host`: the host's, without servers that the Pod does not reach.
+/// Builds the Pod's `resolv.conf`, or returns `None` to use the host's. `host` is the host's file
+/// without servers that the Pod cannot reach.
 pub fn resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     let config = spec.dns_config.as_ref();
     let mut file = match (policy(spec), cluster) {
-        ("None", _) => File::default(),
+        ("None", _) => ResolvConf::default(),
         ("ClusterFirst", Some(cluster)) => {
             let domain = &cluster.domain;
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
-            searches.extend(File::parse(host).searches);
-            File { servers: vec![cluster.server.to_string()], searches, options: vec![CLUSTER_NDOTS.into()] }
+            searches.extend(ResolvConf::parse(host).searches);
+            ResolvConf { servers: vec![cluster.server.to_string()], searches, options: vec![CLUSTER_NDOTS.into()] }
         }
         _ if config.is_none() => return None,
-        _ => File::parse(host),
+        _ => ResolvConf::parse(host),
     };
     file.add(config);
     Some(file.render())
 }
 
 #[derive(Debug, Default)]
-struct File {
+struct ResolvConf {
     servers: Vec<String>,
     searches: Vec<String>,
     options: Vec<String>,
 }
 
-impl File {
+impl ResolvConf {
     fn parse(text: &str) -> Self {
-        let mut file = File::default();
+        let mut file = ResolvConf::default();
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => file.servers.extend(words.next().map(str::to_owned)),
-                // The last line of its kind counts.
+                // The last such line wins.
                 Some("search" | "domain") => file.searches = words.filter_map(search_domain).collect(),
                 Some("options") => file.options.extend(words.map(str::to_owned)),
                 _ => {}
@@ -87,16 +87,16 @@ impl File {
         let Some(config) = config else { return };
         self.servers.extend(config.nameservers.iter().flatten().cloned());
         self.searches.extend(config.searches.iter().flatten().cloned());
-        // An option takes the place of earlier ones with its name.
-        let (mut named, mut own) = (std::collections::BTreeSet::new(), Vec::new());
+        // An option replaces earlier ones with the same name.
+        let (mut named, mut overrides) = (std::collections::BTreeSet::new(), Vec::new());
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default();
             if named.insert(name) {
-                own.push(given(&option.value).map_or(name.to_owned(), |value| format!("{name}:{value}")));
+                overrides.push(non_empty(&option.value).map_or(name.to_owned(), |value| format!("{name}:{value}")));
             }
         }
-        self.options.retain(|has| !named.contains(has.split(':').next().unwrap_or_default()));
-        self.options.extend(own.into_iter().rev());
+        self.options.retain(|existing| !named.contains(existing.split(':').next().unwrap_or_default()));
+        self.options.extend(overrides.into_iter().rev());
     }
 
     fn render(mut self) -> String {
@@ -104,9 +104,9 @@ impl File {
             let mut seen = std::collections::BTreeSet::new();
             list.retain(|entry| seen.insert(entry.clone()));
         }
-        self.servers.truncate(NAMESERVERS);
-        self.searches.truncate(SEARCH_DOMAINS);
-        while self.searches.iter().map(|domain| domain.len() + 1).sum::<usize>() > SEARCH_BYTES {
+        self.servers.truncate(MAX_NAMESERVERS);
+        self.searches.truncate(MAX_SEARCH_DOMAINS);
+        while self.searches.iter().map(|domain| domain.len() + 1).sum::<usize>() > MAX_SEARCH_BYTES {
             self.searches.pop();
         }
         let mut text = String::new();
@@ -123,55 +123,60 @@ impl File {
     }
 }
 
-/// `None`: the root, which systemd-resolved writes when it has no domains. With `CLUSTER_NDOTS` musl would append it to every name outside
-/// the cluster, and find none of them (kubernetes/kubernetes#112135).
+/// Normalizes a search domain and drops `.`, which systemd-resolved writes when it has no domains.
+/// With `CLUSTER_NDOTS`, musl would append it to external names and fail to resolve them
+/// (kubernetes/kubernetes#112135).
 fn search_domain(word: &str) -> Option<String> {
     let domain = word.strip_suffix('.').unwrap_or(word);
     (!domain.is_empty()).then(|| domain.to_owned())
 }
 
-/// The Pod's own names.
+/// A Pod's hostname and domain.
 #[derive(Debug, PartialEq, Eq)]
-pub struct OwnNames {
-    /// What `hostname` prints.
+pub struct PodNames {
+    /// The kernel hostname.
     pub hostname: String,
-    /// What follows the first label in `/etc/hosts`; only for Pods with a `subdomain`.
+    /// The domain part of the FQDN in `/etc/hosts`. Set only for Pods with a `subdomain`.
     pub domain: Option<String>,
 }
 
-/// `Err`: the name that the Pod asks for is too long for the kernel.
-pub fn own_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<OwnNames, String> {
+/// Computes the Pod's hostname and domain.
+///
+/// # Errors
+///
+/// Fails if `setHostnameAsFQDN` yields a name that is too long for the kernel.
+pub fn pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
-    if let Some(hostname) = given(&spec.hostname_override) {
-        return Ok(OwnNames { hostname: hostname.to_owned(), domain: None });
+    if let Some(hostname) = non_empty(&spec.hostname_override) {
+        return Ok(PodNames { hostname: hostname.to_owned(), domain: None });
     }
-    let hostname = label(given(&spec.hostname).unwrap_or(name));
+    let hostname = truncate_hostname(non_empty(&spec.hostname).unwrap_or(name));
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let domain =
-        given(&spec.subdomain).filter(|_| spec.host_network != Some(true)).map(|subdomain| format!("{subdomain}.{namespace}.svc.{domain}"));
+        non_empty(&spec.subdomain).filter(|_| spec.host_network != Some(true)).map(|subdomain| format!("{subdomain}.{namespace}.svc.{domain}"));
     match domain {
         Some(domain) if spec.set_hostname_as_fqdn == Some(true) => {
             let full = format!("{hostname}.{domain}");
-            if full.len() > HOSTNAME_BYTES {
+            if full.len() > MAX_HOSTNAME_BYTES {
                 return Err(format!(
-                    "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({HOSTNAME_BYTES} characters is the max, {} characters requested)",
+                    "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long ({MAX_HOSTNAME_BYTES} characters is the max, {} characters requested)",
                     full.len()
                 ));
             }
-            Ok(OwnNames { hostname: full, domain: Some(domain) })
+            Ok(PodNames { hostname: full, domain: Some(domain) })
         }
-        domain => Ok(OwnNames { hostname, domain }),
+        domain => Ok(PodNames { hostname, domain }),
     }
 }
 
-fn given(text: &Option<String>) -> Option<&str> {
+fn non_empty(text: &Option<String>) -> Option<&str> {
     text.as_deref().filter(|text| !text.is_empty())
 }
 
-/// Pod names may be longer than host names; what is cut must still be a name.
-fn label(name: &str) -> String {
-    let cut = name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= LABEL_BYTES).map(|(_, c)| c).collect::<String>();
-    cut.trim_end_matches(['-', '.']).to_owned()
+/// Truncates a Pod name to a valid hostname.
+fn truncate_hostname(name: &str) -> String {
+    let truncated = name.char_indices().take_while(|(offset, c)| offset + c.len_utf8() <= MAX_LABEL_BYTES).map(|(_, c)| c).collect::<String>();
+    truncated.trim_end_matches(['-', '.']).to_owned()
 }
 
 /// Lines for `/etc/hosts`.
@@ -198,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn policies() {
+    fn applies_dns_policies() {
         let cluster = ClusterDns { domain: "cluster.local".into(), server: std::net::Ipv4Addr::new(10, 4, 0, 1) };
         let first = "search ns.svc.cluster.local svc.cluster.local cluster.local corp.example\nnameserver 10.4.0.1\noptions ndots:5\n";
         let config = json!({"nameservers": ["192.0.2.9", "192.0.2.1"], "searches": ["a.example", "corp.example"],
@@ -233,8 +238,8 @@ mod tests {
                 assert_eq!(needs_host(pod.spec.as_ref().unwrap(), cluster), matters, "{spec} {cluster:?}");
             }
         }
-        assert_eq!(resolv_conf(&pod(json!({})), None, HOST), None, "without a server of the cluster the host's are used");
-        // What systemd-resolved writes on a machine without domains, and one domain written twice.
+        assert_eq!(resolv_conf(&pod(json!({})), None, HOST), None, "without cluster DNS, the host's resolvers are used");
+        // systemd-resolved's output on a host without domains, and a duplicated domain.
         let own = "search ns.svc.cluster.local svc.cluster.local cluster.local";
         for (host, more) in [("search .\n", ""), ("search corp.example. . corp.example\n", " corp.example")] {
             let expected = format!("{own}{more}\nnameserver 10.4.0.1\noptions ndots:5\n");
@@ -243,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn own_names_come_from_the_pod() {
+    fn derives_hostname_and_domain() {
         let long = "a".repeat(70);
         let rows = [
             (json!({}), Ok(("p", None))),
@@ -263,10 +268,10 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let pod = pod(spec.clone());
-            let own = own_names(&pod, pod.spec.as_ref().unwrap(), "cluster.local");
+            let own = pod_names(&pod, pod.spec.as_ref().unwrap(), "cluster.local");
             match expected {
                 Ok((hostname, domain)) => {
-                    assert_eq!(own, Ok(OwnNames { hostname: hostname.into(), domain: domain.map(str::to_owned) }), "{spec}");
+                    assert_eq!(own, Ok(PodNames { hostname: hostname.into(), domain: domain.map(str::to_owned) }), "{spec}");
                 }
                 Err(part) => assert!(own.unwrap_err().contains(part), "{spec}"),
             }
@@ -274,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases() {
+    fn renders_host_aliases() {
         let spec = json!({"hostAliases": [{"ip": "192.0.2.7", "hostnames": ["foo", "bar"]}, {"ip": "192.0.2.8"}]});
         let lines = host_aliases(pod(spec).spec.as_ref().unwrap());
         assert_eq!(lines, ["", "# Entries added by HostAliases.", "192.0.2.7\tfoo\tbar", "192.0.2.8\t"]);

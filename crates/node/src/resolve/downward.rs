@@ -1,6 +1,4 @@
-//! Fields of the Pod and resources of its containers as environment values (API reference, ObjectFieldSelector, ResourceFieldSelector).
-//!
-//! In: the Pod, its address, the node's capacity. Out: a text. Never: a path that the API does not allow.
+//! Resolves downward API selectors (API reference, ObjectFieldSelector and ResourceFieldSelector).
 
 use std::net::IpAddr;
 
@@ -11,7 +9,7 @@ use super::ConfigError;
 use crate::pod::resources;
 use crate::pod::spec::find_container;
 
-/// Facts that the Pod object may not have yet or never has.
+/// Downward API values that come from the node instead of the Pod object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFacts {
     pub node_name: String,
@@ -23,7 +21,11 @@ pub struct NodeFacts {
     pub ephemeral_storage_bytes: i64,
 }
 
-/// A field of the Pod.
+/// Resolves a `fieldRef`.
+///
+/// # Errors
+///
+/// Fails if `path` is not supported.
 pub fn field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
     let spec = pod.spec.as_ref();
     let value = match path {
@@ -53,15 +55,20 @@ fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     path.strip_prefix(prefix)?.strip_prefix("['")?.strip_suffix("']")
 }
 
-/// A resource of a container, in units of the divisor, rounded up. An unset limit reads as the Pod's, or the node's whole capacity.
-pub fn resource(pod: &Pod, own: &Container, facts: &NodeFacts, selector: &ResourceFieldSelector) -> Result<String, ConfigError> {
+/// Resolves a `resourceFieldRef` in units of its divisor, rounded up. An unset limit defaults to
+/// the Pod's limit or the node's capacity.
+///
+/// # Errors
+///
+/// Fails if the container or resource is unknown.
+pub fn resource(pod: &Pod, current: &Container, facts: &NodeFacts, selector: &ResourceFieldSelector) -> Result<String, ConfigError> {
     let container = match selector.container_name.as_deref().filter(|name| !name.is_empty()) {
         Some(name) => find_container(pod, name).ok_or_else(|| ConfigError(format!("resourceFieldRef: container {name:?} not found")))?,
-        None => own,
+        None => current,
     };
     let unknown = || ConfigError(format!("resourceFieldRef.resource {:?} is not supported", selector.resource));
     let (list, name) = selector.resource.split_once('.').ok_or_else(unknown)?;
-    let whole = match name {
+    let capacity = match name {
         "cpu" => Quantity::from_milli(facts.cpu_millis),
         "memory" => Quantity::from_value(facts.memory_bytes),
         "ephemeral-storage" => Quantity::from_value(facts.ephemeral_storage_bytes),
@@ -71,7 +78,7 @@ pub fn resource(pod: &Pod, own: &Container, facts: &NodeFacts, selector: &Resour
     let declared = container.resources.as_ref();
     let limits = declared.and_then(|resources| resources.limits.as_ref());
     let amount = match list {
-        "limits" => pod.spec.as_ref().and_then(|spec| resources::limit_of(spec, container, name)).unwrap_or(whole),
+        "limits" => pod.spec.as_ref().and_then(|spec| resources::effective_limit(spec, container, name)).unwrap_or(capacity),
         "requests" => resources::amount(declared.and_then(|resources| resources.requests.as_ref()), name)
             .or_else(|| resources::amount(limits, name))
             .unwrap_or_else(|| Quantity::from_value(0)),

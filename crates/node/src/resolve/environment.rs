@@ -1,9 +1,5 @@
-//! The environment of a container: image, then `envFrom`, then `env` in order, then Services that are not named yet (API reference,
-//! Container).
-//!
-//! In: the Pod, the container, the image's variables, ConfigMaps and Secrets, links to Services. Out: names and values, each name once;
-//! which of them the Pod knows.
-//! Never: a value of a missing reference that is not optional; more than a program can be given.
+//! Builds a container's environment from its image, `envFrom`, `env` and service links (API
+//! reference, Container).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +9,7 @@ use super::ConfigError;
 use super::downward::{self, NodeFacts};
 use super::expand::expand;
 use super::sources::{FileKey, Sources};
-use crate::limits::ARGUMENTS_BYTES;
+use crate::limits::MAX_ARGUMENTS_BYTES;
 use crate::network::service_links::{self, Link};
 
 type Data = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
@@ -22,11 +18,17 @@ type Data = BTreeMap<String, BTreeMap<String, Vec<u8>>>;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Environment {
     pub variables: Vec<(String, String)>,
-    /// What `$(NAME)` can refer to: what the Pod defines and its Services, not what the image brings.
-    pub known: BTreeMap<String, String>,
+    /// Variables available to `$(NAME)`: the Pod's own and service links, but not the image's.
+    pub expandable: BTreeMap<String, String>,
 }
 
-/// Variables in a stable order: image variables first, later definitions of a name replace earlier ones in place.
+/// Builds the environment. Image variables come first, and later definitions replace earlier ones
+/// in place. Service links do not override the Pod's variables.
+///
+/// # Errors
+///
+/// Fails if a required reference is missing or unsupported, or if the total size exceeds
+/// `MAX_ARGUMENTS_BYTES`.
 pub fn environment(
     pod: &Pod,
     container: &Container,
@@ -35,20 +37,20 @@ pub fn environment(
     facts: &NodeFacts,
     links: &[Link],
 ) -> Result<Environment, ConfigError> {
-    let mut list = Ordered::default();
+    let mut list = OrderedEnv::default();
     for entry in image {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         list.set(name, value.to_owned())?;
     }
     let links = service_links::variables(links);
-    let mut known: BTreeMap<String, String> = links.iter().cloned().collect();
-    let mut own = BTreeSet::new();
+    let mut expandable: BTreeMap<String, String> = links.iter().cloned().collect();
+    let mut defined = BTreeSet::new();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         let found = if let Some(reference) = &source.config_map_ref {
-            whole(&sources.config_maps, "configmap", &reference.name, reference.optional)?
+            get_object(&sources.config_maps, "configmap", &reference.name, reference.optional)?
         } else if let Some(reference) = &source.secret_ref {
-            whole(&sources.secrets, "secret", &reference.name, reference.optional)?
+            get_object(&sources.secrets, "secret", &reference.name, reference.optional)?
         } else {
             None
         };
@@ -58,33 +60,33 @@ pub fn environment(
             if binary || !is_environment_name(&name) {
                 continue;
             }
-            let value = text(value);
-            known.insert(name.clone(), value.clone());
-            own.insert(name.clone());
+            let value = decode_lossy(value);
+            expandable.insert(name.clone(), value.clone());
+            defined.insert(name.clone());
             list.set(&name, value)?;
         }
     }
     for variable in container.env.iter().flatten() {
         let value = match (&variable.value, &variable.value_from) {
-            (Some(value), _) if !value.is_empty() => Some(expand(value, &known)),
-            (_, Some(from)) => referenced(pod, container, from, sources, facts)?,
+            (Some(value), _) if !value.is_empty() => Some(expand(value, &expandable)),
+            (_, Some(from)) => resolve_value_from(pod, container, from, sources, facts)?,
             _ => Some(String::new()),
         };
         if let Some(value) = value {
-            known.insert(variable.name.clone(), value.clone());
-            own.insert(variable.name.clone());
+            expandable.insert(variable.name.clone(), value.clone());
+            defined.insert(variable.name.clone());
             list.set(&variable.name, value)?;
         }
     }
     for (name, value) in links {
-        if !own.contains(&name) {
+        if !defined.contains(&name) {
             list.set(&name, value)?;
         }
     }
-    Ok(Environment { variables: list.entries, known })
+    Ok(Environment { variables: list.entries, expandable })
 }
 
-fn referenced(
+fn resolve_value_from(
     pod: &Pod,
     container: &Container,
     from: &EnvVarSource,
@@ -102,14 +104,14 @@ fn referenced(
     if let Some(selector) = &from.config_map_key_ref {
         // `binaryData` is for files.
         let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
-        let found = whole(&sources.config_maps, "configmap", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
+        let found = get_object(&sources.config_maps, "configmap", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
+        return key_value(found.map(|value| value.filter(|_| !binary)), selector.optional, || {
             missing("ConfigMap", &selector.name, &selector.key)
         });
     }
     if let Some(selector) = &from.secret_key_ref {
-        let found = whole(&sources.secrets, "secret", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
-        return value(found, selector.optional, || missing("Secret", &selector.name, &selector.key));
+        let found = get_object(&sources.secrets, "secret", &selector.name, selector.optional)?.map(|data| data.get(&selector.key));
+        return key_value(found, selector.optional, || missing("Secret", &selector.name, &selector.key));
     }
     if let Some(selector) = &from.file_key_ref {
         let found = sources.file_values.get(&FileKey::from(selector));
@@ -119,10 +121,10 @@ fn referenced(
         }
         return Ok(found.cloned());
     }
-    Err(ConfigError("env[].valueFrom names no source that is supported".into()))
+    Err(ConfigError("env[].valueFrom has no supported source".into()))
 }
 
-fn whole<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> Result<Option<&'a BTreeMap<String, Vec<u8>>>, ConfigError> {
+fn get_object<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> Result<Option<&'a BTreeMap<String, Vec<u8>>>, ConfigError> {
     match data.get(name) {
         Some(found) => Ok(Some(found)),
         None if optional == Some(true) => Ok(None),
@@ -130,14 +132,15 @@ fn whole<'a>(data: &'a Data, kind: &str, name: &str, optional: Option<bool>) -> 
     }
 }
 
-/// `found`: None when there is no such object, Some(None) when it has no such key.
-fn value(
+/// Converts a key lookup. `found` is `None` if the object is missing and `Some(None)` if the key
+/// is.
+fn key_value(
     found: Option<Option<&Vec<u8>>>,
     optional: Option<bool>,
     missing: impl FnOnce() -> ConfigError,
 ) -> Result<Option<String>, ConfigError> {
     match found {
-        Some(Some(value)) => Ok(Some(text(value))),
+        Some(Some(value)) => Ok(Some(decode_lossy(value))),
         Some(None) if optional != Some(true) => Err(missing()),
         _ => Ok(None),
     }
@@ -145,33 +148,33 @@ fn value(
 
 /// Invalid UTF-8 becomes U+FFFD, as in the JSON of an OCI runtime spec: a binary key that comes
 /// along with `envFrom` must not keep the container from starting.
-fn text(value: &[u8]) -> String {
+fn decode_lossy(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-/// Keys of a ConfigMap that cannot be a variable are left out, as the API promises.
+/// Returns `true` for a valid variable name. The API specifies that other keys are skipped.
 fn is_environment_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|c| (c.is_ascii_graphic() || c == ' ') && c != '=')
 }
 
 #[derive(Default)]
-struct Ordered {
+struct OrderedEnv {
     entries: Vec<(String, String)>,
-    places: BTreeMap<String, usize>,
-    /// With those that a later one replaced: they had to be worked out, too.
+    indices: BTreeMap<String, usize>,
+    /// Total size, including replaced values, since those were computed too.
     bytes: usize,
 }
 
-impl Ordered {
+impl OrderedEnv {
     fn set(&mut self, name: &str, value: String) -> Result<(), ConfigError> {
         self.bytes = self.bytes.saturating_add(name.len()).saturating_add(value.len());
-        if self.bytes > ARGUMENTS_BYTES {
-            return Err(ConfigError(format!("environment variables of more than {ARGUMENTS_BYTES} bytes, which no program can be given")));
+        if self.bytes > MAX_ARGUMENTS_BYTES {
+            return Err(ConfigError(format!("environment variables total more than {MAX_ARGUMENTS_BYTES} bytes")));
         }
-        match self.places.get(name) {
-            Some(place) => self.entries[*place].1 = value,
+        match self.indices.get(name) {
+            Some(index) => self.entries[*index].1 = value,
             None => {
-                self.places.insert(name.to_owned(), self.entries.len());
+                self.indices.insert(name.to_owned(), self.entries.len());
                 self.entries.push((name.to_owned(), value));
             }
         }
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn values() {
+    fn resolves_values() {
         let field = |path: &str| json!({"env": [{"name": "V", "valueFrom": {"fieldRef": {"fieldPath": path}}}]});
         let resource = |resource: &str, divisor: &str| {
             json!({"env": [{"name": "V", "valueFrom": {"resourceFieldRef": {"resource": resource, "divisor": divisor}}}],
@@ -259,19 +262,19 @@ mod tests {
             (json!({"envFrom": [{"configMapRef": {"name": "cm"}}], "env": [{"name": "k", "value": "own"}]}), "1bad=x k=own"),
             (json!({"envFrom": [{"configMapRef": {"name": "no", "optional": true}}]}), ""),
         ];
-        for (container, wanted) in cases {
-            let got = run(container.clone(), &[]).unwrap();
-            let got: Vec<String> = got.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-            assert_eq!(got.join(" "), wanted, "{container}");
+        for (container, expected) in cases {
+            let actual = run(container.clone(), &[]).unwrap();
+            let actual: Vec<String> = actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+            assert_eq!(actual.join(" "), expected, "{container}");
         }
     }
 
     #[test]
-    fn variables_that_multiply_each_other_are_refused() {
-        let times = |name: &str, of: &str, times: usize| json!({"name": name, "value": format!("$({of})").repeat(times)});
+    fn rejects_exponential_expansion() {
+        let times = |name: &str, source: &str, times: usize| json!({"name": name, "value": format!("$({source})").repeat(times)});
         let first = json!({"name": "A", "value": "x".repeat(1000)});
-        let some = run(json!({"env": [first, times("B", "A", 100), times("C", "B", 10)]}), &[]).unwrap();
-        assert_eq!(some[2].1.len(), 1_000_000);
+        let variables = run(json!({"env": [first, times("B", "A", 100), times("C", "B", 10)]}), &[]).unwrap();
+        assert_eq!(variables[2].1.len(), 1_000_000);
         let env: Vec<Value> =
             [first, times("B", "A", 100)].into_iter().chain((0..10).map(|name| times(&format!("C{name}"), "B", 20))).collect();
         assert!(run(json!({"env": env}), &[]).unwrap_err().0.contains("more than 8388608 bytes"));
@@ -279,20 +282,20 @@ mod tests {
 
     #[test]
     fn image_variables_come_first_and_are_not_referenced() {
-        let got = run(json!({"env": [{"name": "PATH", "value": "/x"}, {"name": "V", "value": "$(HOME)"}]}), &["PATH=/bin", "HOME=/root"])
+        let actual = run(json!({"env": [{"name": "PATH", "value": "/x"}, {"name": "V", "value": "$(HOME)"}]}), &["PATH=/bin", "HOME=/root"])
             .unwrap();
-        assert_eq!(got, [("PATH", "/x"), ("HOME", "/root"), ("V", "$(HOME)")].map(|(name, value)| (name.to_owned(), value.to_owned())));
+        assert_eq!(actual, [("PATH", "/x"), ("HOME", "/root"), ("V", "$(HOME)")].map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 
     #[test]
-    fn services_yield_to_what_the_pod_names_and_can_be_referenced() {
+    fn service_links_can_be_overridden_and_referenced() {
         let link = Link { name: "q".into(), address: "10.96.0.9".into(), ports: vec![(String::new(), 80, "TCP".into())] };
         let container = json!({"env": [{"name": "Q_SERVICE_PORT", "value": "81"}, {"name": "URL", "value": "http://$(Q_SERVICE_HOST):$(Q_SERVICE_PORT)"}]});
-        let got = run_with(container, &["Q_PORT=image"], &[link]).unwrap();
-        let got: Vec<String> = got.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
-        let wanted = "Q_PORT=tcp://10.96.0.9:80 Q_SERVICE_PORT=81 URL=http://10.96.0.9:81 Q_SERVICE_HOST=10.96.0.9 Q_PORT_80_TCP=tcp://10.96.0.9:80 \
+        let actual = run_with(container, &["Q_PORT=image"], &[link]).unwrap();
+        let actual: Vec<String> = actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let expected = "Q_PORT=tcp://10.96.0.9:80 Q_SERVICE_PORT=81 URL=http://10.96.0.9:81 Q_SERVICE_HOST=10.96.0.9 Q_PORT_80_TCP=tcp://10.96.0.9:80 \
                       Q_PORT_80_TCP_PROTO=tcp Q_PORT_80_TCP_PORT=80 Q_PORT_80_TCP_ADDR=10.96.0.9";
-        assert_eq!(got.join(" "), wanted);
+        assert_eq!(actual.join(" "), expected);
     }
 
     #[test]
@@ -313,8 +316,8 @@ mod tests {
                 "fieldRef.fieldPath \"spec.x\" is not supported",
             ),
         ];
-        for (container, wanted) in cases {
-            assert_eq!(run(container, &[]).unwrap_err().0, wanted);
+        for (container, expected) in cases {
+            assert_eq!(run(container, &[]).unwrap_err().0, expected);
         }
     }
 }

@@ -1,18 +1,18 @@
-//! `$(NAME)` in commands, arguments and environment values (API reference, Container).
+//! Expands `$(NAME)` in commands, arguments and environment values (API reference, Container).
 //!
-//! In: a text and the variables known so far. Out: the text with known references replaced.
-//! Never: fails; an unknown reference stays as it is written, `$$` stands for one `$`; works out what is longer than any program can be
-//! given (a few short variables that refer to each other would fill the memory).
+//! Unknown references are left unchanged and `$$` escapes `$`. Output size is bounded, because a
+//! few variables that reference each other could exhaust memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::limits::{ARGUMENTS_BYTES, EXPANDED_BYTES};
+use crate::limits::{MAX_ARGUMENTS_BYTES, MAX_EXPANDED_BYTES};
 
-/// Replaces references to known variables, up to a length with which no program starts: that is then the container's error.
+/// Expands references in `text`. Expansion stops at `MAX_EXPANDED_BYTES`, a length at which the
+/// container fails to start anyway.
 pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut expanded = String::with_capacity(text.len());
-    let (mut rest, unclosed) = (text, unclosed(text));
-    while expanded.len() < EXPANDED_BYTES
+    let (mut rest, unclosed) = (text, unclosed_len(text));
+    while expanded.len() < MAX_EXPANDED_BYTES
         && let Some(dollar) = rest.find('$')
     {
         expanded.push_str(&rest[..dollar]);
@@ -20,7 +20,7 @@ pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
         if let Some(tail) = after.strip_prefix('$') {
             expanded.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = reference(after, unclosed) {
+        } else if let Some((name, tail)) = split_reference(after, unclosed) {
             match variables.get(name) {
                 Some(value) => expanded.push_str(value),
                 None => {
@@ -39,36 +39,37 @@ pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     expanded
 }
 
-/// Bytes at the end of the text in which no reference can be closed.
-fn unclosed(text: &str) -> usize {
+/// Returns the number of bytes after the last `)`.
+fn unclosed_len(text: &str) -> usize {
     text.rsplit(')').next().map_or(0, str::len)
 }
 
-/// The name that follows a `$`, and the rest. It is not looked for where it cannot end: that would read all the rest for each `$(`.
-fn reference(after: &str, unclosed: usize) -> Option<(&str, &str)> {
+/// Splits the text after a `$` into a name and the rest. Skipping the `unclosed` suffix avoids a
+/// quadratic search for `)`.
+fn split_reference(after: &str, unclosed: usize) -> Option<(&str, &str)> {
     after.strip_prefix('(').filter(|rest| rest.len() > unclosed)?.split_once(')')
 }
 
-/// [`expand`] for each word of a command, up to so many bytes that no program starts with it.
-pub fn expand_words(words: &[String], variables: &BTreeMap<String, String>) -> Vec<String> {
+/// Applies [`expand`] to each argument until the total reaches `MAX_ARGUMENTS_BYTES`.
+pub fn expand_args(args: &[String], variables: &BTreeMap<String, String>) -> Vec<String> {
     let mut bytes: usize = 0;
-    let expanded = |word: &String| {
-        let word = if bytes < ARGUMENTS_BYTES { expand(word, variables) } else { word.clone() };
-        bytes = bytes.saturating_add(word.len());
-        word
+    let expanded = |arg: &String| {
+        let arg = if bytes < MAX_ARGUMENTS_BYTES { expand(arg, variables) } else { arg.clone() };
+        bytes = bytes.saturating_add(arg.len());
+        arg
     };
-    words.iter().map(expanded).collect()
+    args.iter().map(expanded).collect()
 }
 
-/// Names that the text refers to and that have no value, or an empty one.
-pub fn without_value(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
+/// Returns the referenced names that are unset or empty.
+pub fn unset_references(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let (mut rest, unclosed) = (text, unclosed(text));
+    let (mut rest, unclosed) = (text, unclosed_len(text));
     while let Some(dollar) = rest.find('$') {
         let after = &rest[dollar + 1..];
         if let Some(tail) = after.strip_prefix('$') {
             rest = tail;
-        } else if let Some((name, tail)) = reference(after, unclosed) {
+        } else if let Some((name, tail)) = split_reference(after, unclosed) {
             if variables.get(name).is_none_or(String::is_empty) {
                 names.insert(name.to_owned());
             }
@@ -107,19 +108,19 @@ mod tests {
             ("$(A)$", "1$"),
             ("$()", "$()"),
         ];
-        for (text, wanted) in cases {
-            assert_eq!(expand(text, &variables), wanted, "{text}");
+        for (text, expected) in cases {
+            assert_eq!(expand(text, &variables), expected, "{text}");
         }
     }
 
     #[test]
-    fn nothing_is_worked_out_that_no_program_can_be_given() {
+    fn expansion_is_bounded() {
         let variables: BTreeMap<String, String> = [("A".to_owned(), "x".repeat(100_000))].into();
         assert_eq!(expand(&"$(A)".repeat(10), &variables).len(), 1_000_000);
         let long = expand(&"$(A)".repeat(1000), &variables);
-        assert!((EXPANDED_BYTES..EXPANDED_BYTES + 200_000).contains(&long.len()), "{}", long.len());
-        let words = expand_words(&vec!["$(A)".to_owned(); 1000], &variables);
-        let bytes: usize = words.iter().map(String::len).sum();
-        assert!(words.len() == 1000 && (ARGUMENTS_BYTES..ARGUMENTS_BYTES + 200_000).contains(&bytes), "{bytes}");
+        assert!((MAX_EXPANDED_BYTES..MAX_EXPANDED_BYTES + 200_000).contains(&long.len()), "{}", long.len());
+        let args = expand_args(&vec!["$(A)".to_owned(); 1000], &variables);
+        let bytes: usize = args.iter().map(String::len).sum();
+        assert!(args.len() == 1000 && (MAX_ARGUMENTS_BYTES..MAX_ARGUMENTS_BYTES + 200_000).contains(&bytes), "{bytes}");
     }
 }

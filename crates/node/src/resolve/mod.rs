@@ -1,7 +1,7 @@
-//! From the Pod object to what the runtime takes: environment, process, resources, volumes, one `ContainerSpec`.
+//! Translates Pod specs into runtime specs: environment, command, resources and volumes.
 //!
-//! In: the Pod, the image's config, the ConfigMaps and Secrets it names. Out: values, or the reason why a container cannot be made.
-//! Never: I/O; a silent omission (what is not built is refused by `supported`).
+//! These functions perform no I/O. Fields that they do not implement are rejected by `supported`
+//! instead of being ignored.
 
 pub mod claims;
 pub mod container;
@@ -19,30 +19,31 @@ pub mod supported;
 pub mod token;
 pub mod volumes;
 
-/// A container that cannot be made as the Pod asks: `CreateContainerConfigError` with this message.
+/// An invalid container configuration, reported as `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
 
-/// Why there is no specification of a container.
+/// An error building a container's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unmade {
+pub enum ResolveError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Something that a volume is made of is not there, or not yet: upstream lets the Pod wait for it and tells of it in an Event. `step`:
-    /// where upstream would notice.
-    #[error("MountVolume.{step} failed for volume {volume:?} : {why}")]
-    Volume { step: &'static str, volume: String, why: String },
-    /// The same of a claim (with its namespace) that gives the Pod no volume.
+    /// A volume's source is unavailable. As upstream, the Pod waits and an Event is published.
+    /// `step` is upstream's name for the failing stage.
+    #[error("MountVolume.{step} failed for volume {volume:?} : {reason}")]
+    Volume { step: &'static str, volume: String, reason: String },
+    /// A claim, given as `namespace/name`, has no usable volume.
     #[error(
         "Unable to attach or mount volumes: unmounted volumes=[{volume}], unattached volumes=[], failed to process volumes=[{volume}]: \
-         error processing PVC {claim}: {why}"
+         error processing PVC {claim}: {reason}"
     )]
-    Claim { volume: String, claim: String, why: String },
+    Claim { volume: String, claim: String, reason: String },
 }
 
-impl Unmade {
-    pub fn set_up(volume: &str, why: String) -> Self {
-        Unmade::Volume { step: "SetUp", volume: volume.to_owned(), why }
+impl ResolveError {
+    /// Creates a `MountVolume.SetUp` error.
+    pub fn set_up(volume: &str, reason: String) -> Self {
+        ResolveError::Volume { step: "SetUp", volume: volume.to_owned(), reason }
     }
 }

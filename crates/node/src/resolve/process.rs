@@ -1,7 +1,5 @@
-//! Program, arguments, working directory and user of a container.
-//!
-//! In: the container, the Pod's security context, the image's config, the environment. Out: what the runtime executes.
-//! Never: a lookup in the image's files (the runtime resolves names of users).
+//! Resolves a container's command, working directory and user. User names are looked up later by
+//! the runtime.
 
 use std::collections::BTreeMap;
 
@@ -9,14 +7,19 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use piecework_images::ImageConfig;
 
 use super::ConfigError;
-use super::expand::expand_words;
+use super::expand::expand_args;
 
-/// Program and arguments: `command` replaces the entrypoint and drops the image's arguments; `args` alone replaces only those.
+/// Builds the command line. `command` replaces the image's ENTRYPOINT and CMD; `args` alone
+/// replaces only CMD.
+///
+/// # Errors
+///
+/// Fails if the result is empty.
 pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMap<String, String>) -> Result<Vec<String>, ConfigError> {
-    let expanded = |list: &Option<Vec<String>>| expand_words(list.as_deref().unwrap_or_default(), variables);
+    let expanded = |list: &Option<Vec<String>>| expand_args(list.as_deref().unwrap_or_default(), variables);
     let command = expanded(&container.command);
     let args = expanded(&container.args);
-    // `ENTRYPOINT [""]` is how an image says that it has none; containerd reads it so.
+    // As in containerd, `ENTRYPOINT [""]` means no entrypoint.
     let entrypoint = if image.entrypoint == [""] { Vec::new() } else { image.entrypoint.clone() };
     let line = match (command.is_empty(), args.is_empty()) {
         (false, _) => [command, args].concat(),
@@ -29,31 +32,36 @@ pub fn arguments(container: &Container, image: &ImageConfig, variables: &BTreeMa
     Ok(line)
 }
 
-/// The container's, else the image's, else the root directory.
+/// Returns the container's working directory, falling back to the image's and then `/`.
 pub fn working_dir(container: &Container, image: &ImageConfig) -> String {
-    let own = container.working_dir.clone().unwrap_or_default();
-    [own, image.working_dir.clone()].into_iter().find(|dir| !dir.is_empty()).unwrap_or_else(|| "/".to_owned())
+    let explicit = container.working_dir.clone().unwrap_or_default();
+    [explicit, image.working_dir.clone()].into_iter().find(|dir| !dir.is_empty()).unwrap_or_else(|| "/".to_owned())
 }
 
-/// `user[:group]` for the runtime; the container's fields win over the Pod's, and both over the image. `pod`: its title, for messages.
+/// Returns `user[:group]` for the runtime. The container's settings override the Pod's, which
+/// override the image's. `pod` is the display name for messages.
+///
+/// # Errors
+///
+/// Fails if `runAsNonRoot` is set and the user is root or not numeric.
 pub fn user(pod: &str, spec: &PodSpec, container: &Container, image: &ImageConfig) -> Result<String, ConfigError> {
-    let whose = format!("(pod: {pod:?}, container: {})", container.name);
+    let subject = format!("(pod: {pod:?}, container: {})", container.name);
     let pod = spec.security_context.as_ref();
-    let own = container.security_context.as_ref();
-    let uid = own.and_then(|own| own.run_as_user).or_else(|| pod.and_then(|pod| pod.run_as_user));
-    let gid = own.and_then(|own| own.run_as_group).or_else(|| pod.and_then(|pod| pod.run_as_group));
-    let non_root = own.and_then(|own| own.run_as_non_root).or_else(|| pod.and_then(|pod| pod.run_as_non_root)) == Some(true);
+    let context = container.security_context.as_ref();
+    let uid = context.and_then(|context| context.run_as_user).or_else(|| pod.and_then(|pod| pod.run_as_user));
+    let gid = context.and_then(|context| context.run_as_group).or_else(|| pod.and_then(|pod| pod.run_as_group));
+    let non_root = context.and_then(|context| context.run_as_non_root).or_else(|| pod.and_then(|pod| pod.run_as_non_root)) == Some(true);
     let image_user = image.user.split(':').next().unwrap_or_default();
-    // As the runtime reads it: `00` and `+0` are root too. So is 2^32 for an old containerd.
+    // Parse like the runtime: `00` and `+0` are root too, as is 2^32 in old containerd versions.
     let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<i32>().ok() };
     if non_root {
         match (uid, image_uid) {
-            (Some(0), _) => return Err(ConfigError(format!("container's runAsUser breaks non-root policy {whose}"))),
+            (Some(0), _) => return Err(ConfigError(format!("container's runAsUser breaks non-root policy {subject}"))),
             (Some(_), _) => {}
-            (None, Some(0)) => return Err(ConfigError(format!("container has runAsNonRoot and image will run as root {whose}"))),
+            (None, Some(0)) => return Err(ConfigError(format!("container has runAsNonRoot and image will run as root {subject}"))),
             (None, None) => {
                 return Err(ConfigError(format!(
-                    "container has runAsNonRoot and image has non-numeric user ({image_user}), cannot verify user is non-root {whose}"
+                    "container has runAsNonRoot and image has non-numeric user ({image_user}), cannot verify user is non-root {subject}"
                 )));
             }
             (None, Some(_)) => {}
@@ -69,7 +77,7 @@ pub fn user(pod: &str, spec: &PodSpec, container: &Container, image: &ImageConfi
     })
 }
 
-/// Further groups of every process: the Pod's supplemental groups and the group of its volumes.
+/// Returns the Pod's `supplementalGroups` and `fsGroup`, deduplicated.
 pub fn supplemental_groups(spec: &PodSpec) -> Vec<u32> {
     let Some(context) = &spec.security_context else { return Vec::new() };
     let listed = context.supplemental_groups.iter().flatten().chain(context.fs_group.iter());
@@ -92,7 +100,7 @@ mod tests {
 
     #[test]
     fn command_and_args() {
-        // container, entrypoint, cmd, wanted
+        // (container, ENTRYPOINT, CMD, expected)
         let cases = [
             (json!({}), vec!["/e"], vec!["c"], Some("/e c")),
             (json!({}), vec![], vec!["c", "d"], Some("c d")),
@@ -103,14 +111,14 @@ mod tests {
             (json!({"command": [], "args": []}), vec!["$(V)"], vec![], Some("$(V)")),
             (json!({}), vec![], vec![], None),
         ];
-        for (spec, entrypoint, cmd, wanted) in cases {
+        for (spec, entrypoint, cmd, expected) in cases {
             let image = ImageConfig {
                 entrypoint: entrypoint.into_iter().map(str::to_owned).collect(),
                 cmd: cmd.into_iter().map(str::to_owned).collect(),
                 ..ImageConfig::default()
             };
-            let got = arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into()).ok();
-            assert_eq!(got.map(|line| line.join(" ")).as_deref(), wanted, "{spec}");
+            let actual = arguments(&container(spec.clone()), &image, &[("V".into(), "1".into())].into()).ok();
+            assert_eq!(actual.map(|line| line.join(" ")).as_deref(), expected, "{spec}");
         }
     }
 
@@ -121,8 +129,8 @@ mod tests {
     }
 
     #[test]
-    fn users() {
-        // Pod context, container context, image user, wanted
+    fn resolves_user() {
+        // (Pod context, container context, image user, expected)
         let cases = [
             (json!({}), json!({}), "", Ok("0")),
             (json!({}), json!({}), "app:staff", Ok("app:staff")),
@@ -146,13 +154,13 @@ mod tests {
             ),
             (json!({"runAsNonRoot": true}), json!({"runAsNonRoot": false}), "", Ok("0")),
         ];
-        for (pod, own, image, wanted) in cases {
+        for (pod, explicit, image, expected) in cases {
             let spec: PodSpec = piecework_codec::from_value(json!({"containers": [], "securityContext": pod})).unwrap();
             let image = ImageConfig { user: image.into(), ..ImageConfig::default() };
-            let got = user("p_n(u)", &spec, &container(json!({"securityContext": own})), &image);
-            match wanted {
-                Ok(wanted) => assert_eq!(got.unwrap(), wanted),
-                Err(part) => assert!(got.unwrap_err().0.contains(part), "{part}"),
+            let actual = user("p_n(u)", &spec, &container(json!({"securityContext": explicit})), &image);
+            match expected {
+                Ok(expected) => assert_eq!(actual.unwrap(), expected),
+                Err(part) => assert!(actual.unwrap_err().0.contains(part), "{part}"),
             }
         }
     }

@@ -1,7 +1,5 @@
-//! Files of projected and downwardAPI volumes (API reference, ProjectedVolumeSource, DownwardAPIVolumeSource).
-//!
-//! In: the source, the Pod, fetched data and tokens, facts of the node. Out: files. Never: I/O; a file outside its volume; a token in a
-//! message.
+//! Builds the files of projected and downwardAPI volumes (API reference, ProjectedVolumeSource and
+//! DownwardAPIVolumeSource).
 
 use std::collections::BTreeMap;
 
@@ -10,97 +8,106 @@ use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, DownwardAPIVolumeSource,
 use super::ConfigError;
 use super::downward::{self, NodeFacts};
 use super::sources::Sources;
-use super::volumes::{DEFAULT_FILE_MODE, File, Taken, files, group, inside, last_of_each_path, mode_bits};
+use super::volumes::{DEFAULT_FILE_MODE, File, SizeBudget, files, fs_group, relative_path, dedup_by_path, mode_bits};
 use crate::pod::spec::all_containers;
 
-/// Mode of a token that belongs to one user, or to the Pod's group, which may read it then.
+/// Mode of a token when the Pod has a single user or an `fsGroup`. Group read access is added
+/// later.
 const TOKEN_MODE: u32 = 0o600;
 
-/// Where values of files come from.
-pub struct Origin<'a> {
+/// The data from which volume files are built.
+pub struct VolumeInputs<'a> {
     pub pod: &'a Pod,
     pub facts: &'a NodeFacts,
     pub sources: &'a Sources,
-    /// By the files that were made from here.
-    pub taken: Taken,
+    /// Tracks the total size of the files built so far.
+    pub budget: SizeBudget,
 }
 
-/// Files of a downwardAPI volume.
-pub fn downward_api(source: &DownwardAPIVolumeSource, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
-    fields(source.items.as_deref().unwrap_or_default(), source.default_mode.unwrap_or(DEFAULT_FILE_MODE), from).map(last_of_each_path)
+/// Builds the files of a downwardAPI volume.
+///
+/// # Errors
+///
+/// Fails if an item is invalid or the size budget is exceeded.
+pub fn downward_api(source: &DownwardAPIVolumeSource, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
+    field_files(source.items.as_deref().unwrap_or_default(), source.default_mode.unwrap_or(DEFAULT_FILE_MODE), inputs).map(dedup_by_path)
 }
 
-/// Files of a projected volume; where two sources write one path, the later one counts.
-pub fn projected(volume: &str, source: &ProjectedVolumeSource, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
+/// Builds the files of a projected volume. If sources share a path, the last one wins.
+///
+/// # Errors
+///
+/// Fails if a source is missing, invalid or unsupported, or if the size budget is exceeded.
+pub fn projected(volume: &str, source: &ProjectedVolumeSource, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
     let mode = source.default_mode.unwrap_or(DEFAULT_FILE_MODE);
     let mut all = Vec::new();
     for part in source.sources.iter().flatten() {
-        let some = if let Some(part) = &part.config_map {
-            keys("configmap", &part.name, &from.sources.config_maps, part.items.as_deref(), mode, part.optional, &from.taken)?
+        let source_files = if let Some(part) = &part.config_map {
+            key_files("configmap", &part.name, &inputs.sources.config_maps, part.items.as_deref(), mode, part.optional, &inputs.budget)?
         } else if let Some(part) = &part.secret {
-            keys("secret", &part.name, &from.sources.secrets, part.items.as_deref(), mode, part.optional, &from.taken)?
+            key_files("secret", &part.name, &inputs.sources.secrets, part.items.as_deref(), mode, part.optional, &inputs.budget)?
         } else if let Some(part) = &part.downward_api {
-            fields(part.items.as_deref().unwrap_or_default(), mode, from)?
+            field_files(part.items.as_deref().unwrap_or_default(), mode, inputs)?
         } else if let Some(part) = &part.service_account_token {
             let key = (volume.to_owned(), part.path.clone());
-            let content = from.sources.tokens.get(&key).cloned();
+            let content = inputs.sources.tokens.get(&key).cloned();
             let content = content.ok_or_else(|| ConfigError(format!("no token for {:?} of volume {volume:?}", part.path)))?;
-            // Nobody else is to read it, where it is known who has to.
-            let owner = from.pod.spec.as_ref().and_then(only_user);
-            let guarded = owner.is_some() || from.pod.spec.as_ref().and_then(group).is_some();
-            vec![File { path: inside(&part.path)?, content, mode: if guarded { TOKEN_MODE } else { mode_bits(mode) }, owner }]
+            // Restrict the mode when the reading user or group is known.
+            let owner = inputs.pod.spec.as_ref().and_then(common_user);
+            let restricted = owner.is_some() || inputs.pod.spec.as_ref().and_then(fs_group).is_some();
+            vec![File { path: relative_path(&part.path)?, content, mode: if restricted { TOKEN_MODE } else { mode_bits(mode) }, owner }]
         } else if *part == Default::default() {
-            // As a template leaves it whose branch is off.
+            // Templates produce empty sources for disabled branches.
             Vec::new()
         } else {
             return Err(ConfigError(format!("volume {volume:?} has a source that is not supported")));
         };
-        all.extend(some);
+        all.extend(source_files);
     }
-    Ok(last_of_each_path(all))
+    Ok(dedup_by_path(all))
 }
 
-/// The user that all containers run as, if the Pod says so.
-fn only_user(spec: &PodSpec) -> Option<u32> {
-    let of_pod = spec.security_context.as_ref().and_then(|context| context.run_as_user);
-    let mut users = all_containers(spec).map(|container| container.security_context.as_ref().and_then(|own| own.run_as_user).or(of_pod));
+/// Returns the `runAsUser` shared by all containers, if any.
+fn common_user(spec: &PodSpec) -> Option<u32> {
+    let pod_user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
+    let mut users = all_containers(spec).map(|container| container.security_context.as_ref().and_then(|own| own.run_as_user).or(pod_user));
     let first = users.next()??;
     if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
 }
 
-fn keys(
+fn key_files(
     kind: &str,
     name: &str,
     data: &BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     items: Option<&[k8s_openapi::api::core::v1::KeyToPath]>,
     mode: i32,
     optional: Option<bool>,
-    taken: &Taken,
+    budget: &SizeBudget,
 ) -> Result<Vec<File>, ConfigError> {
     let optional = optional == Some(true);
     match data.get(name) {
-        Some(data) => files(kind, data, items, mode, optional, taken),
+        Some(data) => files(kind, data, items, mode, optional, budget),
         None if optional => Ok(Vec::new()),
         None => Err(ConfigError(format!("{kind} {name:?} not found"))),
     }
 }
 
-fn fields(items: &[DownwardAPIVolumeFile], default_mode: i32, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
+fn field_files(items: &[DownwardAPIVolumeFile], default_mode: i32, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
     items
         .iter()
         .map(|item| {
             let text = if let Some(selector) = &item.field_ref {
-                volume_field(from.pod, from.facts, &selector.field_path)?
+                volume_field(inputs.pod, inputs.facts, &selector.field_path)?
             } else if let Some(selector) = &item.resource_field_ref {
-                let containers = from.pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default();
+                let containers = inputs.pod.spec.as_ref().map(|spec| spec.containers.as_slice()).unwrap_or_default();
                 let own = containers.first().ok_or_else(|| ConfigError("the Pod has no containers".into()))?;
-                downward::resource(from.pod, own, from.facts, selector)?
+                downward::resource(inputs.pod, own, inputs.facts, selector)?
             } else {
                 return Err(ConfigError(format!("file {:?} has neither fieldRef nor resourceFieldRef", item.path)));
             };
-            from.taken.add(text.as_bytes())?;
+            inputs.budget.add(text.as_bytes())?;
             Ok(File {
-                path: inside(&item.path)?,
+                path: relative_path(&item.path)?,
                 content: text.into_bytes(),
                 mode: mode_bits(item.mode.unwrap_or(default_mode)),
                 owner: None,
@@ -109,19 +116,21 @@ fn fields(items: &[DownwardAPIVolumeFile], default_mode: i32, from: &Origin<'_>)
         .collect()
 }
 
-/// In a volume also all labels or annotations at once: `key="value"`, a line each, in the order of the keys.
+/// Resolves a `fieldRef` in a volume, which may also select all labels or annotations as sorted
+/// `key="value"` lines.
 fn volume_field(pod: &Pod, facts: &NodeFacts, path: &str) -> Result<String, ConfigError> {
     let list = match path {
         "metadata.labels" => pod.metadata.labels.as_ref(),
         "metadata.annotations" => pod.metadata.annotations.as_ref(),
         _ => return downward::field(pod, facts, path),
     };
-    let lines: Vec<String> = list.into_iter().flatten().map(|(key, value)| format!("{key}={}", quoted(value))).collect();
+    let lines: Vec<String> = list.into_iter().flatten().map(|(key, value)| format!("{key}={}", go_quote(value))).collect();
     Ok(lines.join("\n"))
 }
 
-/// As Go quotes a text, because programs take the file apart by its rules. Rust would write an accent or a vowel sign as a number.
-fn quoted(text: &str) -> String {
+/// Quotes a string like Go, whose rules applications use to parse the file. Rust's `Debug` would
+/// escape combining characters.
+fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {
         match character {
@@ -159,10 +168,10 @@ mod tests {
             ..Sources::default()
         };
         let facts = NodeFacts::default();
-        let from = Origin { pod: &pod, facts: &facts, sources: &sources, taken: Taken::default() };
+        let inputs = VolumeInputs { pod: &pod, facts: &facts, sources: &sources, budget: SizeBudget::default() };
         let files = match (volume.get("projected"), volume.get("downwardAPI")) {
-            (Some(source), _) => projected("v", &serde_json::from_value(source.clone()).unwrap(), &from)?,
-            (_, Some(source)) => downward_api(&serde_json::from_value(source.clone()).unwrap(), &from)?,
+            (Some(source), _) => projected("v", &serde_json::from_value(source.clone()).unwrap(), &inputs)?,
+            (_, Some(source)) => downward_api(&serde_json::from_value(source.clone()).unwrap(), &inputs)?,
             _ => Vec::new(),
         };
         let texts = files.iter().map(|file| format!("{}={}:{:o}", file.path.display(), String::from_utf8_lossy(&file.content), file.mode));
@@ -170,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_read_a_token() {
+    fn restricts_token_mode_and_owner() {
         // Pod context, contexts of two containers, mode and owner
         let cases = [
             (json!({}), [json!({}), json!({})], 0o644, None),
@@ -183,15 +192,15 @@ mod tests {
             let containers = own.map(|own| json!({"name": "c", "securityContext": own}));
             let pod: Pod = piecework_codec::from_value(json!({"spec": {"securityContext": context, "containers": containers}})).unwrap();
             let sources = Sources { tokens: [(("v".to_owned(), "t".to_owned()), b"jwt".to_vec())].into(), ..Sources::default() };
-            let from = Origin { pod: &pod, facts: &NodeFacts::default(), sources: &sources, taken: Taken::default() };
+            let inputs = VolumeInputs { pod: &pod, facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
             let source = serde_json::from_value(json!({"sources": [{"serviceAccountToken": {"path": "t"}}]})).unwrap();
-            let files = projected("v", &source, &from).unwrap();
+            let files = projected("v", &source, &inputs).unwrap();
             assert_eq!((files[0].mode, files[0].owner), (mode, owner), "{pod:?}");
         }
     }
 
     #[test]
-    fn table_of_volumes() {
+    fn builds_volume_files() {
         let namespace = || json!({"downwardAPI": {"items": [{"path": "namespace", "fieldRef": {"fieldPath": "metadata.namespace"}}]}});
         let cases = [
             (
@@ -227,16 +236,16 @@ mod tests {
             ),
             (json!({"downwardAPI": {}}), ""),
         ];
-        for (volume, wanted) in cases {
-            assert_eq!(run(volume.clone()).unwrap(), wanted, "{volume}");
+        for (volume, expected) in cases {
+            assert_eq!(run(volume.clone()).unwrap(), expected, "{volume}");
         }
-        let refused = [
+        let invalid = [
             (json!({"projected": {"sources": [{"configMap": {"name": "none"}}]}}), "not found"),
             (json!({"projected": {"sources": [{"serviceAccountToken": {"path": "other"}}]}}), "no token"),
             (json!({"projected": {"sources": [{"clusterTrustBundle": {"path": "x"}}]}}), "not supported"),
             (json!({"downwardAPI": {"items": [{"path": "../x", "fieldRef": {"fieldPath": "metadata.name"}}]}}), "outside"),
         ];
-        for (volume, part) in refused {
+        for (volume, part) in invalid {
             assert!(run(volume).unwrap_err().0.contains(part), "{part}");
         }
     }

@@ -1,7 +1,8 @@
-//! Volumes that have to be there before the first container of a Pod starts, also when it does not mount them.
+//! Finds the volumes that must be available before a Pod's first container starts, even if that
+//! container does not mount them.
 //!
-//! In: the Pod's containers and volumes. Out: volumes, by the container that mounts them first. Never: one that every container mounts, or
-//! that can always be made: a container's own start sees to those.
+//! `emptyDir` volumes and volumes that every container mounts are excluded, since each container's
+//! start covers them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +10,9 @@ use k8s_openapi::api::core::v1::{PodSpec, Volume};
 
 use crate::pod::spec::all_containers;
 
-/// Each volume once. A Pod with one container has none.
-pub fn awaited(spec: &PodSpec) -> Vec<Vec<&Volume>> {
+/// Returns the required volumes, grouped by the first container that mounts them. Empty for
+/// single-container Pods.
+pub fn required_volumes(spec: &PodSpec) -> Vec<Vec<&Volume>> {
     if all_containers(spec).nth(1).is_none() {
         return Vec::new();
     }
@@ -20,17 +22,17 @@ pub fn awaited(spec: &PodSpec) -> Vec<Vec<&Volume>> {
     for name in mounted.iter().flatten().copied() {
         *counts.entry(name).or_default() += 1;
     }
-    let by_some = |name: &str| counts.get(name).is_some_and(|count| *count < mounted.len());
-    let volumes = spec.volumes.iter().flatten().filter(|volume| volume.empty_dir.is_none() && by_some(&volume.name));
-    let mut left: BTreeMap<&str, &Volume> = volumes.map(|volume| (volume.name.as_str(), volume)).collect();
-    let mut awaited = Vec::new();
+    let is_partly_mounted = |name: &str| counts.get(name).is_some_and(|count| *count < mounted.len());
+    let volumes = spec.volumes.iter().flatten().filter(|volume| volume.empty_dir.is_none() && is_partly_mounted(&volume.name));
+    let mut remaining: BTreeMap<&str, &Volume> = volumes.map(|volume| (volume.name.as_str(), volume)).collect();
+    let mut groups = Vec::new();
     for names in &mounted {
-        let first_here: Vec<&Volume> = names.iter().filter_map(|name| left.remove(name)).collect();
-        if !first_here.is_empty() {
-            awaited.push(first_here);
+        let group: Vec<&Volume> = names.iter().filter_map(|name| remaining.remove(name)).collect();
+        if !group.is_empty() {
+            groups.push(group);
         }
     }
-    awaited
+    groups
 }
 
 #[cfg(test)]
@@ -41,15 +43,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_some_containers_mount() {
-        // Mounts of init containers, mounts of the others, what is awaited.
+    fn finds_volumes_mounted_by_some_containers() {
+        // (init container mounts, app container mounts, expected groups)
         let cases = [
             (vec![], vec!["a b"], vec![]),
             (vec!["a b"], vec!["b a"], vec![]),
             (vec!["a"], vec!["a b", "a b c"], vec!["b", "c"]),
             (vec![], vec!["", "c empty a"], vec!["a c"]),
         ];
-        for (init, others, wanted) in cases {
+        for (init, others, expected) in cases {
             let container = |names: &&str| -> Value {
                 let mounts: Vec<Value> = names.split_whitespace().map(|name| json!({"name": name, "mountPath": name})).collect();
                 json!({"name": "x", "volumeMounts": mounts})
@@ -62,11 +64,11 @@ mod tests {
                 "volumes": volumes,
             }))
             .unwrap();
-            let got: Vec<String> = awaited(&spec)
+            let actual: Vec<String> = required_volumes(&spec)
                 .into_iter()
                 .map(|volumes| volumes.into_iter().map(|volume| volume.name.as_str()).collect::<Vec<_>>().join(" "))
                 .collect();
-            assert_eq!(got, wanted, "{init:?} {others:?}");
+            assert_eq!(actual, expected, "{init:?} {others:?}");
         }
     }
 }

@@ -1,7 +1,4 @@
-//! The sandbox of a Pod.
-//!
-//! In: the Pod, the names that this node serves. Out: `SandboxSpec`. Never: an address or name of a host interface (the runtime's
-//! business).
+//! Builds the runtime's `SandboxSpec` for a Pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_runtime::SandboxSpec;
@@ -11,15 +8,16 @@ use crate::network::{ClusterDns, DOMAIN};
 use crate::pod::resources;
 use crate::pod::spec::{self, Policy};
 
-/// What the runtime needs to make the Pod's namespaces, network and parent cgroup. `host_resolv_conf`: the host's, as far as the Pod
-/// reaches its servers; only read where `dns::needs_host`.
+/// Builds the spec for the Pod's namespaces, network and parent cgroup. `host_resolv_conf` is the
+/// host's file without unreachable servers, and is used only if `dns::needs_host`.
 ///
 /// # Errors
-/// When the Pod has no spec, or its names do not fit.
+///
+/// Fails if the Pod has no spec or its FQDN is too long.
 pub fn sandbox_spec(pod: &Pod, cluster: Option<&ClusterDns>, host_resolv_conf: &str) -> Result<SandboxSpec, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let context = spec.security_context.as_ref();
-    let names = dns::own_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
+    let names = dns::pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;
     Ok(SandboxSpec {
         id: pod.metadata.uid.clone().unwrap_or_default(),
         namespace: pod.metadata.namespace.clone().unwrap_or_default(),
@@ -45,12 +43,12 @@ pub fn sandbox_spec(pod: &Pod, cluster: Option<&ClusterDns>, host_resolv_conf: &
     })
 }
 
-/// Whether a container can meet another one in `/dev/shm`, or an earlier run of its own. Most Pods run one container once: they are spared
-/// one more mount.
+/// Returns `true` if `/dev/shm` must be shared between containers or attempts. Most Pods run one
+/// container once and can skip that mount.
 fn shares_memory(spec: &PodSpec) -> bool {
     let mut all = spec::roles(spec);
     match (all.next(), all.next()) {
-        (Some((role, only)), None) => Policy::of(spec, role, only).ever_restarts(),
+        (Some((role, only)), None) => Policy::new(spec, role, only).ever_restarts(),
         _ => true,
     }
 }
@@ -63,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_shares_memory() {
+    fn shares_shm_only_between_containers_or_restarts() {
         let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [1]}}]);
         let sidecar = json!([{"name": "s", "restartPolicy": "Always"}]);
         // policy of the Pod, rules of its container, init containers, whether it shares
@@ -75,11 +73,11 @@ mod tests {
             ("Never", json!([]), json!([{"name": "i"}]), true),
             ("Never", json!([]), sidecar, true),
         ];
-        for (policy, rules, init, wanted) in cases {
+        for (policy, rules, init, expected) in cases {
             let containers = json!([{"name": "a", "restartPolicyRules": rules}]);
             let pod =
                 piecework_codec::from_value(json!({"spec": {"restartPolicy": policy, "containers": containers, "initContainers": init}}));
-            assert_eq!(sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory, wanted, "{policy} {containers} {init}");
+            assert_eq!(sandbox_spec(&pod.unwrap(), None, "").unwrap().share_memory, expected, "{policy} {containers} {init}");
         }
     }
 }

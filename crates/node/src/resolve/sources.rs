@@ -1,7 +1,5 @@
-//! ConfigMaps, Secrets and tokens that a Pod names, as plain data.
-//!
-//! In: the Pod. Out: which objects are wanted; the fetched data by name.
-//! Never: a request (the shell fetches); secret data in a message.
+//! Collects a Pod's references to ConfigMaps, Secrets, tokens and claims, and holds the data that
+//! the worker fetches for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +7,26 @@ use k8s_openapi::api::core::v1::{Container, FileKeySelector, Node, PersistentVol
 
 /// Names of the objects to fetch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct SourceRefs {
     pub config_maps: BTreeSet<String>,
     pub secrets: BTreeSet<String>,
-    pub tokens: BTreeSet<WantedToken>,
-    /// It is known that none of them is in its file already.
+    pub tokens: BTreeSet<TokenRef>,
+    /// Set if none of the tokens has been written to its file yet.
     pub has_no_tokens_yet: bool,
-    /// PersistentVolumeClaims, whose volumes are wanted.
+    /// Names of PersistentVolumeClaims.
     pub claims: BTreeSet<String>,
-    /// Names of `ephemeral` volumes, whose claims are the Pod's own.
-    pub own_claims: BTreeSet<String>,
+    /// Names of `ephemeral` volumes, whose claims the Pod owns.
+    pub ephemeral_claims: BTreeSet<String>,
 }
 
-/// A token of the Pod's account in one file of a volume.
+/// A ServiceAccount token projected into a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct WantedToken {
+pub struct TokenRef {
     pub volume: String,
     pub path: String,
-    /// None: the API server itself.
+    /// `None` means the API server's audience.
     pub audience: Option<String>,
-    /// Seconds; None: the API's default.
+    /// `None` means the API default.
     pub expiration_seconds: Option<i64>,
 }
 
@@ -50,30 +48,30 @@ impl From<&FileKeySelector> for FileKey {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Sources {
     pub config_maps: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
-    /// Keys of ConfigMaps that are `binaryData`: for files, not for variables.
+    /// (ConfigMap, key) pairs from `binaryData`, which is valid only for files.
     pub binary: BTreeSet<(String, String)>,
     pub secrets: BTreeMap<String, BTreeMap<String, Vec<u8>>>,
     /// Values that `fileKeyRef` selects.
     pub file_values: BTreeMap<FileKey, String>,
     /// By volume and path.
     pub tokens: BTreeMap<(String, String), Vec<u8>>,
-    /// The volume that a claim is bound to, by the claim's name, or why there is none for the Pod.
+    /// Each claim's bound volume or error, by claim name.
     pub volumes: BTreeMap<String, Result<PersistentVolume, String>>,
-    /// This machine's, where one of `volumes` is not on every node.
+    /// This Node. Fetched only if one of `volumes` has node affinity.
     pub node: Node,
 }
 
-impl Wanted {
-    /// Adds what a volume is made of.
-    pub fn of_volume(&mut self, volume: &Volume) {
+impl SourceRefs {
+    /// Adds the references of a volume.
+    pub fn add_volume(&mut self, volume: &Volume) {
         self.config_maps.extend(volume.config_map.iter().map(|source| source.name.clone()));
         self.secrets.extend(volume.secret.iter().filter_map(|source| source.secret_name.clone()));
         self.claims.extend(volume.persistent_volume_claim.iter().map(|source| source.claim_name.clone()));
-        self.own_claims.extend(volume.ephemeral.iter().map(|_| volume.name.clone()));
+        self.ephemeral_claims.extend(volume.ephemeral.iter().map(|_| volume.name.clone()));
         for part in volume.projected.iter().flat_map(|source| source.sources.iter().flatten()) {
             self.config_maps.extend(part.config_map.iter().map(|source| source.name.clone()));
             self.secrets.extend(part.secret.iter().map(|source| source.name.clone()));
-            self.tokens.extend(part.service_account_token.iter().map(|source| WantedToken {
+            self.tokens.extend(part.service_account_token.iter().map(|source| TokenRef {
                 volume: volume.name.clone(),
                 path: source.path.clone(),
                 audience: source.audience.clone().filter(|audience| !audience.is_empty()),
@@ -83,20 +81,20 @@ impl Wanted {
     }
 }
 
-/// What this container and the volumes it mounts refer to.
-pub fn wanted(spec: &PodSpec, container: &Container) -> Wanted {
-    let mut wanted = Wanted::default();
+/// Collects the references of a container and the volumes that it mounts.
+pub fn collect_refs(spec: &PodSpec, container: &Container) -> SourceRefs {
+    let mut refs = SourceRefs::default();
     for source in container.env_from.iter().flatten() {
-        wanted.config_maps.extend(source.config_map_ref.iter().map(|reference| reference.name.clone()));
-        wanted.secrets.extend(source.secret_ref.iter().map(|reference| reference.name.clone()));
+        refs.config_maps.extend(source.config_map_ref.iter().map(|reference| reference.name.clone()));
+        refs.secrets.extend(source.secret_ref.iter().map(|reference| reference.name.clone()));
     }
     for source in container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref()) {
-        wanted.config_maps.extend(source.config_map_key_ref.iter().map(|reference| reference.name.clone()));
-        wanted.secrets.extend(source.secret_key_ref.iter().map(|reference| reference.name.clone()));
+        refs.config_maps.extend(source.config_map_key_ref.iter().map(|reference| reference.name.clone()));
+        refs.secrets.extend(source.secret_key_ref.iter().map(|reference| reference.name.clone()));
     }
     let mounted: BTreeSet<&str> = container.volume_mounts.iter().flatten().map(|mount| mount.name.as_str()).collect();
     for volume in spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str())) {
-        wanted.of_volume(volume);
+        refs.add_volume(volume);
     }
-    wanted
+    refs
 }

@@ -1,7 +1,6 @@
-//! Pod fields that piecework does not honour: a Pod that uses one is failed with the field's name, never run without it.
+//! Detects unsupported Pod fields, so that the Pod fails instead of running without them.
 //!
-//! In: a Pod. Out: the path of such a field. Never: a table of its own. Our API server refuses the same fields earlier; a foreign one does
-//! not.
+//! piecework's API server rejects the same fields, but other API servers do not.
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use piecework_api::supported;
@@ -9,13 +8,13 @@ use piecework_api::supported;
 /// Path of a field that would be ignored, if there is one.
 pub fn unsupported_field(pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    // A source that is newer than the types here was lost on the way.
+    // A volume source that is newer than these API types is dropped during decoding.
     let unknown = |volume: &Volume| *volume == Volume { name: volume.name.clone(), ..Volume::default() };
     if let Some(index) = spec.volumes.iter().flatten().position(unknown) {
         return Some(format!("spec.volumes[{index}]"));
     }
     let spec = piecework_codec::to_value(spec).unwrap_or_default();
-    supported::refusals_of_pod(&spec).into_iter().next().map(|refusal| refusal.path)
+    supported::check_pod_spec(&spec).into_iter().next().map(|field| field.path)
 }
 
 #[cfg(test)]
@@ -26,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_named() {
+    fn reports_unsupported_field_path() {
         let cases = [
             (json!({"containers": [{"name": "a"}], "hostPID": true}), None),
             (json!({"containers": [{"name": "a"}], "hostUsers": false}), Some("spec.hostUsers")),
@@ -37,9 +36,9 @@ mod tests {
             (json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}, {"name": "w", "hostPath": {"path": "/"}}]}), None),
             (json!({"containers": [], "volumes": [{"name": "v", "ofTheFuture": {}}]}), Some("spec.volumes[0]")),
         ];
-        for (spec, wanted) in cases {
+        for (spec, expected) in cases {
             let pod: Pod = piecework_codec::from_value(json!({"spec": spec})).unwrap();
-            assert_eq!(unsupported_field(&pod).as_deref(), wanted, "{spec}");
+            assert_eq!(unsupported_field(&pod).as_deref(), expected, "{spec}");
         }
     }
 }

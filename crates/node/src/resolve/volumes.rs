@@ -1,7 +1,5 @@
-//! Volumes of a Pod as directories on this machine, and their mounts.
-//!
-//! In: the Pod, the fetched ConfigMaps and Secrets, the directory of its volumes. Out: what to make, and where to mount it.
-//! Never: I/O; a file outside the volume's directory.
+//! Plans the host directories and mounts for a Pod's volumes. File paths are validated to stay
+//! inside their volume.
 
 use std::cell::Cell;
 use std::collections::btree_map::Entry;
@@ -12,64 +10,67 @@ use k8s_openapi::api::core::v1::{Container, EmptyDirVolumeSource, KeyToPath, Pod
 use piecework_api::quantity::Quantity;
 use piecework_runtime::Mount;
 
-use super::projected::{Origin, downward_api, projected};
-use super::{ConfigError, Unmade};
+use super::projected::{VolumeInputs, downward_api, projected};
+use super::{ConfigError, ResolveError};
 use super::{claims, expand};
-use crate::limits::CONTAINER_FILES_BYTES;
+use crate::limits::MAX_CONTAINER_FILES_BYTES;
 use crate::pod::resources;
 
 /// Mode of files of a ConfigMap or Secret when none is given.
 pub(super) const DEFAULT_FILE_MODE: i32 = 0o644;
 
-/// Everyone may write to an emptyDir, as the API promises: containers may run as any user.
+/// An `emptyDir` is world-writable, since containers may run as any user.
 const EMPTY_DIR_MODE: u32 = 0o777;
-/// What a file takes beside its content, however small it is.
+/// Per-file overhead counted in addition to the content.
 const FILE_OVERHEAD_BYTES: usize = 4096;
-/// Longest `subPath`, in bytes (the kernel's PATH_MAX, with the end).
-const SUB_PATH_BYTES: usize = 4095;
+/// Maximum `subPath` length: `PATH_MAX` minus the terminating NUL.
+const MAX_SUB_PATH_BYTES: usize = 4095;
 
-/// What has to exist before a container that mounts the volume starts.
+/// The host setup that a volume needs before it is mounted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Preparation {
-    /// An empty directory, made once. `memory`: a filesystem in memory of at most so many bytes.
+    /// An empty directory, created once. With `memory`, it is a tmpfs of that many bytes.
     EmptyDir { path: PathBuf, group: Option<u32>, mode: u32, memory: Option<u64> },
-    /// A directory of files; written anew where they differ.
+    /// A directory of files, rewritten if they differ.
     Files { path: PathBuf, files: Vec<File>, group: Option<u32> },
-    /// Files that were written before and cannot be made anew, as when their ConfigMap is gone: they stay as they are.
+    /// Previously written files that are left as they are because their source is unavailable.
     Kept,
-    /// A directory that outlives the Pod, given to its group. `on_mismatch`: only when that was not done before.
+    /// A persistent directory whose group is set to `group`. With `on_mismatch`, only if the root
+    /// does not match yet.
     Shared { path: PathBuf, kind: HostPathKind, group: Option<u32>, on_mismatch: bool },
-    /// A path of the machine, checked or made as its type says.
+    /// A host path, checked or created according to `kind`.
     HostPath { path: PathBuf, kind: HostPathKind },
 }
 
+/// A file to write into a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct File {
-    /// Below the volume, never outside.
+    /// Relative to the volume root.
     pub path: PathBuf,
     pub content: Vec<u8>,
     pub mode: u32,
-    /// None: the machine's root.
+    /// `None` means the host's root user.
     pub owner: Option<u32>,
 }
 
-/// Counts what the files of one container's volumes take: first in the server's own memory, then in what all Pods share.
+/// Limits the total size of one container's volume files, which occupy the agent's memory and then
+/// the shared tmpfs.
 #[derive(Debug, Default)]
-pub struct Taken(Cell<usize>);
+pub struct SizeBudget(Cell<usize>);
 
-impl Taken {
-    /// Asked before a content is copied.
+impl SizeBudget {
+    /// Accounts for a file. Call it before copying the content.
     pub(super) fn add(&self, content: &[u8]) -> Result<(), ConfigError> {
-        let taken = self.0.get().saturating_add(content.len()).saturating_add(FILE_OVERHEAD_BYTES);
-        self.0.set(taken);
-        if taken > CONTAINER_FILES_BYTES {
-            return Err(ConfigError(format!("files of more than {CONTAINER_FILES_BYTES} bytes in the volumes of one container")));
+        let total = self.0.get().saturating_add(content.len()).saturating_add(FILE_OVERHEAD_BYTES);
+        self.0.set(total);
+        if total > MAX_CONTAINER_FILES_BYTES {
+            return Err(ConfigError(format!("the container's volumes contain files of more than {MAX_CONTAINER_FILES_BYTES} bytes in total")));
         }
         Ok(())
     }
 }
 
-/// `hostPath.type` (API reference, HostPathVolumeSource), or what a `local` volume has to be.
+/// A `hostPath.type` (API reference, HostPathVolumeSource), or the equivalent for a `local` volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostPathKind {
     Unchecked,
@@ -80,66 +81,70 @@ pub enum HostPathKind {
     Socket,
     CharDevice,
     BlockDevice,
-    /// A directory that nobody makes.
+    /// A `local` volume's directory, which must already exist.
     Local,
 }
 
-/// One volume as a container gets it.
-pub(super) struct Prepared {
-    /// As messages call it.
+/// A resolved volume.
+pub(super) struct ResolvedVolume {
+    /// The name used in messages.
     pub name: String,
     pub preparation: Preparation,
     pub source: PathBuf,
     pub read_only: bool,
 }
 
-/// What to prepare and mount for one container.
+/// The volume setup and mounts for one container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// One for each volume, with the name that messages call it: that behind a claim has its own.
+    /// One entry per volume, with its name for messages. Claims use the PersistentVolume's name.
     pub preparations: Vec<(String, Preparation)>,
     /// In the order of `volumeMounts`.
     pub mounts: Vec<Mount>,
 }
 
-/// The group that volumes belong to.
-pub fn group(spec: &PodSpec) -> Option<u32> {
+/// Returns the Pod's `fsGroup`.
+pub fn fs_group(spec: &PodSpec) -> Option<u32> {
     spec.security_context.as_ref().and_then(|context| context.fs_group).and_then(|group| u32::try_from(group).ok())
 }
 
-/// Where the volumes of one Pod are.
+/// The host directories of a Pod's volumes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
-    /// What the Pod writes.
+pub struct VolumeDirs {
+    /// Root of the writable volumes.
     pub volumes: PathBuf,
-    /// What the API's objects say.
+    /// Root of the volumes populated from API objects.
     pub files: PathBuf,
-    /// Volumes whose files are there already.
+    /// Names of volumes whose files are already written.
     pub written: BTreeSet<String>,
 }
 
-/// The volumes that this container mounts. `variables`: what the Pod defines, for `subPathExpr`.
+/// Plans the volumes that `container` mounts. `variables` are used to expand `subPathExpr`.
+///
+/// # Errors
+///
+/// Fails if a volume or its source is missing or invalid, or if a subpath is invalid.
 pub fn plan(
     spec: &PodSpec,
     container: &Container,
-    from: &Origin<'_>,
-    places: &Places,
+    inputs: &VolumeInputs<'_>,
+    dirs: &VolumeDirs,
     variables: &BTreeMap<String, String>,
-) -> Result<Plan, Unmade> {
+) -> Result<Plan, ResolveError> {
     let mut plan = Plan::default();
-    // What the mounts of one volume have in common.
+    // The base mount of each volume.
     let mut volumes: BTreeMap<&str, Mount> = BTreeMap::new();
     for mount in container.volume_mounts.iter().flatten() {
         let volume = match volumes.entry(&mount.name) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
                 let volume = spec.volumes.iter().flatten().find(|volume| volume.name == mount.name).ok_or_else(|| {
                     ConfigError(format!("cannot find volume {:?} to mount into container {:?}", mount.name, container.name))
                 })?;
-                let Prepared { name, preparation, source, read_only } = prepare(spec, volume, from, places)?;
-                let of_pod = matches!(preparation, Preparation::EmptyDir { .. } | Preparation::Files { .. } | Preparation::Kept);
+                let ResolvedVolume { name, preparation, source, read_only } = prepare(spec, volume, inputs, dirs)?;
+                let pod_private = matches!(preparation, Preparation::EmptyDir { .. } | Preparation::Files { .. } | Preparation::Kept);
                 plan.preparations.push((name, preparation));
-                place.insert(Mount { source, of_pod, read_only, ..Mount::default() })
+                entry.insert(Mount { source, pod_private, read_only, ..Mount::default() })
             }
         };
         plan.mounts.push(Mount {
@@ -152,13 +157,17 @@ pub fn plan(
     Ok(plan)
 }
 
-/// What has to exist for volumes that other containers mount.
-pub fn preparations(spec: &PodSpec, volumes: &[&Volume], from: &Origin<'_>, places: &Places) -> Result<Vec<(String, Preparation)>, Unmade> {
+/// Plans the setup of volumes that other containers mount.
+///
+/// # Errors
+///
+/// Fails if a volume's source is missing or invalid.
+pub fn preparations(spec: &PodSpec, volumes: &[&Volume], inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<Vec<(String, Preparation)>, ResolveError> {
     let mut preparations = Vec::new();
     for volume in volumes {
-        let Prepared { name, preparation, .. } = prepare(spec, volume, from, places)?;
+        let ResolvedVolume { name, preparation, .. } = prepare(spec, volume, inputs, dirs)?;
         let preparation = match preparation {
-            // It is given to its group when a container mounts it, which may take long.
+            // Defer the potentially slow ownership change until a container mounts it.
             Preparation::Shared { path, kind, .. } => Preparation::HostPath { path, kind },
             other => other,
         };
@@ -167,19 +176,19 @@ pub fn preparations(spec: &PodSpec, volumes: &[&Volume], from: &Origin<'_>, plac
     Ok(preparations)
 }
 
-/// A path in the container as the runtime takes it: the API allows relative ones, which begin at the root, and a slash after
-/// the name of a file.
+/// Normalizes a container path for the runtime. The API allows relative paths and trailing slashes,
+/// even on files.
 pub(super) fn absolute(path: &str) -> String {
     format!("/{}", path.trim_matches('/'))
 }
 
-/// The part of the volume that is mounted; `None`: all of it.
+/// Resolves `subPath` or `subPathExpr`. `None` means the whole volume.
 fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Option<String>, ConfigError> {
     let expression = mount.sub_path_expr.as_deref().filter(|text| !text.is_empty());
     let path = match expression {
         Some(expression) => {
             // An empty value would mount the whole volume where a part was meant.
-            let missing: Vec<String> = expand::without_value(expression, variables).into_iter().collect();
+            let missing: Vec<String> = expand::unset_references(expression, variables).into_iter().collect();
             if !missing.is_empty() {
                 return Err(ConfigError(format!("missing value for {}", missing.join(", "))));
             }
@@ -190,8 +199,8 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     if path.is_empty() {
         return Ok(None);
     }
-    if path.len() > SUB_PATH_BYTES {
-        return Err(ConfigError(format!("the subPath mounted at {} has more than {SUB_PATH_BYTES} bytes", mount.mount_path)));
+    if path.len() > MAX_SUB_PATH_BYTES {
+        return Err(ConfigError(format!("the subPath mounted at {} has more than {MAX_SUB_PATH_BYTES} bytes", mount.mount_path)));
     }
     if path.starts_with('/') {
         return Err(ConfigError(format!("error SubPath `{path}` must not be an absolute path")));
@@ -202,77 +211,81 @@ fn sub_path(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result
     Ok(Some(path))
 }
 
-fn prepare(spec: &PodSpec, volume: &Volume, from: &Origin<'_>, places: &Places) -> Result<Prepared, Unmade> {
-    if let Some(claim) = piecework_api::volume_binding::claim_name(from.pod, volume) {
-        return claims::prepare(spec, volume, &claim, from);
+fn prepare(spec: &PodSpec, volume: &Volume, inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<ResolvedVolume, ResolveError> {
+    if let Some(claim) = piecework_api::volume_binding::claim_name(inputs.pod, volume) {
+        return claims::prepare(spec, volume, &claim, inputs);
     }
-    let own = prepare_own(spec, volume, from, places);
-    let (preparation, source, read_only) = own.map_err(|error| Unmade::set_up(&volume.name, error.0))?;
-    Ok(Prepared { name: volume.name.clone(), preparation, source, read_only })
+    let inline = prepare_inline(spec, volume, inputs, dirs);
+    let (preparation, source, read_only) = inline.map_err(|error| ResolveError::set_up(&volume.name, error.0))?;
+    Ok(ResolvedVolume { name: volume.name.clone(), preparation, source, read_only })
 }
 
-/// A volume that is described in the Pod itself.
-fn prepare_own(spec: &PodSpec, volume: &Volume, from: &Origin<'_>, places: &Places) -> Result<(Preparation, PathBuf, bool), ConfigError> {
-    let group = group(spec);
+/// Plans a volume that is defined inline in the Pod.
+fn prepare_inline(spec: &PodSpec, volume: &Volume, inputs: &VolumeInputs<'_>, dirs: &VolumeDirs) -> Result<(Preparation, PathBuf, bool), ConfigError> {
+    let group = fs_group(spec);
     if let Some(source) = &volume.empty_dir {
-        let own = places.volumes.join(&volume.name);
+        let volume_dir = dirs.volumes.join(&volume.name);
         let preparation = Preparation::EmptyDir {
-            path: own.clone(),
+            path: volume_dir.clone(),
             group,
             mode: source.mode.and_then(|mode| u32::try_from(mode).ok()).map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777),
-            memory: memory_bytes(spec, source, from.facts.memory_bytes),
+            memory: memory_bytes(spec, source, inputs.facts.memory_bytes),
         };
-        return Ok((preparation, own, false));
+        return Ok((preparation, volume_dir, false));
     }
     if let Some(source) = &volume.host_path {
         let path = PathBuf::from(&source.path);
         return Ok((Preparation::HostPath { path: path.clone(), kind: host_path_kind(source.type_.as_deref())? }, path, false));
     }
-    let own = places.files.join(&volume.name);
-    let preparation = match api_files(volume, from) {
-        Ok(files) => Preparation::Files { path: own.clone(), files, group },
-        // As upstream: what was mounted stays mounted, and only its renewal fails.
-        Err(_) if places.written.contains(&volume.name) => Preparation::Kept,
+    let volume_dir = dirs.files.join(&volume.name);
+    let preparation = match api_files(volume, inputs) {
+        Ok(files) => Preparation::Files { path: volume_dir.clone(), files, group },
+        // As upstream, existing files stay mounted and only their refresh fails.
+        Err(_) if dirs.written.contains(&volume.name) => Preparation::Kept,
         Err(error) => return Err(error),
     };
-    Ok((preparation, own, true))
+    Ok((preparation, volume_dir, true))
 }
 
-/// Bytes of an emptyDir in memory: its own limit, the memory that the Pod may use, or the machine's, whichever is least. `None`: it is on
-/// disk.
-fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, machine: i64) -> Option<u64> {
+/// Returns the size of a memory-backed `emptyDir`: the minimum of `sizeLimit`, the Pod's memory
+/// limit and the host's memory. `None` if it is on disk.
+fn memory_bytes(spec: &PodSpec, source: &EmptyDirVolumeSource, host_memory: i64) -> Option<u64> {
     source.medium.as_deref().filter(|medium| *medium == "Memory")?;
-    let own = source.size_limit.as_ref().and_then(|limit| Quantity::parse(&limit.0).ok()).map(|limit| limit.value());
-    let of_pod = resources::pod_resources(spec).memory_limit_bytes;
+    let size_limit = source.size_limit.as_ref().and_then(|limit| Quantity::parse(&limit.0).ok()).map(|limit| limit.value());
+    let pod_limit = resources::pod_resources(spec).memory_limit_bytes;
     // A size of 0 would mean no limit to the kernel.
-    let least = [own, of_pod].into_iter().flatten().filter(|bytes| *bytes > 0).fold(machine.max(1), i64::min);
-    u64::try_from(least).ok()
+    let size = [size_limit, pod_limit].into_iter().flatten().filter(|bytes| *bytes > 0).fold(host_memory.max(1), i64::min);
+    u64::try_from(size).ok()
 }
 
-/// The files of a volume that comes from the API.
-pub fn api_files(volume: &Volume, from: &Origin<'_>) -> Result<Vec<File>, ConfigError> {
-    let sources = from.sources;
+/// Builds the files of a ConfigMap, Secret, projected or downwardAPI volume.
+///
+/// # Errors
+///
+/// Fails for other volume types, missing sources, invalid paths or an exceeded size budget.
+pub fn api_files(volume: &Volume, inputs: &VolumeInputs<'_>) -> Result<Vec<File>, ConfigError> {
+    let sources = inputs.sources;
     let (kind, name, data, items, mode, optional) = if let Some(source) = &volume.config_map {
         ("configmap", source.name.clone(), &sources.config_maps, &source.items, source.default_mode, source.optional)
     } else if let Some(source) = &volume.secret {
         let name = source.secret_name.clone().unwrap_or_default();
         ("secret", name, &sources.secrets, &source.items, source.default_mode, source.optional)
     } else if let Some(source) = &volume.projected {
-        return projected(&volume.name, source, from);
+        return projected(&volume.name, source, inputs);
     } else if let Some(source) = &volume.downward_api {
-        return downward_api(source, from);
+        return downward_api(source, inputs);
     } else {
         return Err(ConfigError(format!("volume {:?} has a type that is not supported", volume.name)));
     };
     let optional = optional == Some(true);
     match data.get(&name) {
-        Some(data) => files(kind, data, items.as_deref(), mode.unwrap_or(DEFAULT_FILE_MODE), optional, &from.taken),
+        Some(data) => files(kind, data, items.as_deref(), mode.unwrap_or(DEFAULT_FILE_MODE), optional, &inputs.budget),
         None if optional => Ok(Vec::new()),
         None => Err(ConfigError(format!("{kind} {name:?} not found"))),
     }
 }
 
-/// Permission bits of a mode as the API has it.
+/// Converts an API file mode to permission bits.
 pub(super) fn mode_bits(mode: i32) -> u32 {
     u32::try_from(mode).unwrap_or(0o644) & 0o777
 }
@@ -283,11 +296,11 @@ pub(super) fn files(
     items: Option<&[KeyToPath]>,
     default_mode: i32,
     optional: bool,
-    taken: &Taken,
+    budget: &SizeBudget,
 ) -> Result<Vec<File>, ConfigError> {
     let file = |path: &str, content: &Vec<u8>, mode: i32| -> Result<File, ConfigError> {
-        taken.add(content)?;
-        Ok(File { path: inside(path)?, content: content.clone(), mode: mode_bits(mode), owner: None })
+        budget.add(content)?;
+        Ok(File { path: relative_path(path)?, content: content.clone(), mode: mode_bits(mode), owner: None })
     };
     let Some(items) = items.filter(|items| !items.is_empty()) else {
         return data.iter().map(|(key, content)| file(key, content, default_mode)).collect();
@@ -301,23 +314,23 @@ pub(super) fn files(
             None => return Err(ConfigError(format!("configmap references non-existent config key: {}", item.key))),
         }
     }
-    Ok(last_of_each_path(files))
+    Ok(dedup_by_path(files))
 }
 
-/// Where two items name one path, the later one counts.
-pub(super) fn last_of_each_path(files: Vec<File>) -> Vec<File> {
+/// Deduplicates files by path. The last one wins.
+pub(super) fn dedup_by_path(files: Vec<File>) -> Vec<File> {
     let by_path: BTreeMap<PathBuf, File> = files.into_iter().map(|file| (file.path.clone(), file)).collect();
     by_path.into_values().collect()
 }
 
-/// A relative path without `..`, cleaned of `.`.
-pub(super) fn inside(path: &str) -> Result<PathBuf, ConfigError> {
+/// Checks that `path` is relative and has no `..`, and removes `.` components.
+pub(super) fn relative_path(path: &str) -> Result<PathBuf, ConfigError> {
     let path: PathBuf = std::path::Path::new(path).components().filter(|component| *component != Component::CurDir).collect();
     let plain = path.components().all(|component| matches!(component, Component::Normal(_)));
     if plain && path.components().next().is_some() {
         Ok(path)
     } else {
-        Err(ConfigError(format!("path {path:?} would lie outside its volume")))
+        Err(ConfigError(format!("path {path:?} is outside its volume")))
     }
 }
 
@@ -344,15 +357,15 @@ mod tests {
     use super::*;
     use crate::resolve::{downward::NodeFacts, sources::Sources};
 
-    fn places() -> Places {
-        Places { volumes: "/vol".into(), files: "/files".into(), written: BTreeSet::new() }
+    fn dirs() -> VolumeDirs {
+        VolumeDirs { volumes: "/vol".into(), files: "/files".into(), written: BTreeSet::new() }
     }
 
-    fn run(volume: Value) -> Result<Plan, Unmade> {
+    fn run(volume: Value) -> Result<Plan, ResolveError> {
         run_at("/m", volume)
     }
 
-    fn run_at(path: &str, volume: Value) -> Result<Plan, Unmade> {
+    fn run_at(path: &str, volume: Value) -> Result<Plan, ResolveError> {
         let mut volume = volume;
         volume["name"] = json!("v");
         let spec: PodSpec = piecework_codec::from_value(
@@ -365,11 +378,11 @@ mod tests {
             secrets: [("s".to_owned(), data)].into(),
             ..Sources::default()
         };
-        let from = Origin { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, taken: Taken::default() };
-        plan(&spec, &spec.containers[0], &from, &places(), &BTreeMap::new())
+        let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
+        plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new())
     }
 
-    fn written(plan: Plan) -> String {
+    fn describe_files(plan: Plan) -> String {
         match &plan.preparations[0].1 {
             Preparation::Files { files, .. } => files
                 .iter()
@@ -381,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_maps_and_secrets() {
+    fn builds_config_map_and_secret_files() {
         let cases = [
             (json!({"configMap": {"name": "cm"}}), "a=1:644 b=2:644"),
             (json!({"secret": {"secretName": "s", "defaultMode": 256}}), "a=1:400 b=2:400"),
@@ -389,10 +402,10 @@ mod tests {
             (json!({"configMap": {"name": "no", "optional": true}}), ""),
             (json!({"configMap": {"name": "cm", "optional": true, "items": [{"key": "no", "path": "x"}]}}), ""),
         ];
-        for (volume, wanted) in cases {
-            assert_eq!(written(run(volume.clone()).unwrap()), wanted, "{volume}");
+        for (volume, expected) in cases {
+            assert_eq!(describe_files(run(volume.clone()).unwrap()), expected, "{volume}");
         }
-        let refused = [
+        let invalid = [
             (json!({"configMap": {"name": "no"}}), "not found"),
             (
                 json!({"configMap": {"name": "cm", "items": [{"key": "no", "path": "x"}]}}),
@@ -403,7 +416,7 @@ mod tests {
             (json!({"nfs": {"server": "x", "path": "/"}}), "not supported"),
             (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "not known"),
         ];
-        for (volume, part) in refused {
+        for (volume, part) in invalid {
             assert!(run(volume).unwrap_err().to_string().contains(part), "{part}");
         }
     }
@@ -411,21 +424,21 @@ mod tests {
     #[test]
     fn paths_of_items_are_cleaned() {
         for (path, expected) in [("./a", Some("a")), ("a/./b/", Some("a/b")), (".", None), ("./../a", None), ("/a", None)] {
-            assert_eq!(inside(path).ok().as_ref().and_then(|path| path.to_str()), expected, "{path}");
+            assert_eq!(relative_path(path).ok().as_ref().and_then(|path| path.to_str()), expected, "{path}");
         }
     }
 
     #[test]
-    fn what_was_written_outlives_its_source() {
+    fn keeps_written_files_when_source_is_deleted() {
         let spec: PodSpec = piecework_codec::from_value(json!({
             "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/m"}]}],
             "volumes": [{"name": "v", "configMap": {"name": "gone"}}],
         }))
         .unwrap();
-        let from = Origin { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &Sources::default(), taken: Taken::default() };
+        let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &Sources::default(), budget: SizeBudget::default() };
         let with = |written: &str| {
-            let places = Places { written: [written.to_owned()].into(), ..places() };
-            plan(&spec, &spec.containers[0], &from, &places, &BTreeMap::new())
+            let dirs = VolumeDirs { written: [written.to_owned()].into(), ..dirs() };
+            plan(&spec, &spec.containers[0], &inputs, &dirs, &BTreeMap::new())
         };
         let kept = with("v").unwrap();
         assert_eq!(kept.preparations, [("v".to_owned(), Preparation::Kept)]);
@@ -434,11 +447,11 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_made_once_and_one_container_has_room_for_so_many() {
+    fn prepares_each_volume_once_within_size_budget() {
         let secret: BTreeMap<String, Vec<u8>> = [("a".to_owned(), vec![0; 1 << 20])].into();
         let sources = Sources { secrets: [("s".to_owned(), secret)].into(), ..Sources::default() };
-        // Volumes, mounts of each, how many are made.
-        for (volumes, mounts, made) in [(1, 1100, Some(1)), (100, 2, Some(100)), (1100, 1, None)] {
+        // (volumes, mounts per volume, expected preparations)
+        for (volumes, mounts, expected) in [(1, 1100, Some(1)), (100, 2, Some(100)), (1100, 1, None)] {
             let named = |number: usize| json!({"name": format!("v{number}"), "secret": {"secretName": "s"}});
             let mount = |number: usize| json!({"name": format!("v{}", number % volumes), "mountPath": format!("/m{number}")});
             let spec: PodSpec = piecework_codec::from_value(json!({
@@ -446,9 +459,9 @@ mod tests {
                 "volumes": (0..volumes).map(named).collect::<Vec<_>>(),
             }))
             .unwrap();
-            let from = Origin { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, taken: Taken::default() };
-            match (plan(&spec, &spec.containers[0], &from, &places(), &BTreeMap::new()), made) {
-                (Ok(plan), Some(made)) => assert_eq!((plan.preparations.len(), plan.mounts.len()), (made, volumes * mounts)),
+            let inputs = VolumeInputs { pod: &Pod::default(), facts: &NodeFacts::default(), sources: &sources, budget: SizeBudget::default() };
+            match (plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()), expected) {
+                (Ok(plan), Some(expected)) => assert_eq!((plan.preparations.len(), plan.mounts.len()), (expected, volumes * mounts)),
                 (Err(error), None) => assert!(error.to_string().contains("files of more than 134217728 bytes"), "{error}"),
                 (plan, _) => panic!("{volumes} volumes: {:?}", plan.map(|plan| plan.mounts.len())),
             }
@@ -458,11 +471,11 @@ mod tests {
     #[test]
     fn mounts() {
         let empty = run(json!({"emptyDir": {}})).unwrap();
-        assert_eq!(empty.mounts, [Mount { source: "/vol/v".into(), of_pod: true, target: "/m".into(), ..Mount::default() }]);
+        assert_eq!(empty.mounts, [Mount { source: "/vol/v".into(), pod_private: true, target: "/m".into(), ..Mount::default() }]);
         assert_eq!(run_at("m", json!({"emptyDir": {}})).unwrap().mounts, empty.mounts, "a relative path begins at the root");
         let host = run(json!({"hostPath": {"path": "/x", "type": "File"}})).unwrap();
         assert_eq!(host.mounts[0].source, PathBuf::from("/x"));
-        assert!(run(json!({"configMap": {"name": "cm"}})).unwrap().mounts[0].read_only, "files of the API are read-only");
+        assert!(run(json!({"configMap": {"name": "cm"}})).unwrap().mounts[0].read_only, "ConfigMap volumes are read-only");
     }
 
     #[test]
@@ -485,10 +498,10 @@ mod tests {
             }))
             .unwrap();
             let facts = NodeFacts { memory_bytes: 1 << 30, ..NodeFacts::default() };
-            let from = Origin { pod: &Pod::default(), facts: &facts, sources: &Sources::default(), taken: Taken::default() };
-            let plan = plan(&spec, &spec.containers[0], &from, &places(), &BTreeMap::new()).unwrap();
-            let wanted = Preparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
-            assert_eq!(plan.preparations, [("v".to_owned(), wanted)], "{source}");
+            let inputs = VolumeInputs { pod: &Pod::default(), facts: &facts, sources: &Sources::default(), budget: SizeBudget::default() };
+            let plan = plan(&spec, &spec.containers[0], &inputs, &dirs(), &BTreeMap::new()).unwrap();
+            let expected = Preparation::EmptyDir { path: "/vol/v".into(), group: Some(7), mode, memory };
+            assert_eq!(plan.preparations, [("v".to_owned(), expected)], "{source}");
         }
     }
 
@@ -509,13 +522,13 @@ mod tests {
         let long = "x".repeat(2048);
         let variables = [("POD", "web"), ("ROOT", "/etc"), ("UP", "../.."), ("EMPTY", ""), ("LONG", long.as_str())];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        for (mut asked, wanted) in cases {
-            asked["name"] = json!("v");
-            asked["mountPath"] = json!("/m");
-            let got = sub_path(&serde_json::from_value(asked.clone()).unwrap(), &variables);
-            match wanted {
-                Ok(wanted) => assert_eq!(got.unwrap().as_deref(), wanted, "{asked}"),
-                Err(part) => assert!(got.unwrap_err().0.contains(part), "{asked}"),
+        for (mut mount, expected) in cases {
+            mount["name"] = json!("v");
+            mount["mountPath"] = json!("/m");
+            let actual = sub_path(&serde_json::from_value(mount.clone()).unwrap(), &variables);
+            match expected {
+                Ok(expected) => assert_eq!(actual.unwrap().as_deref(), expected, "{mount}"),
+                Err(part) => assert!(actual.unwrap_err().0.contains(part), "{mount}"),
             }
         }
     }

@@ -13,7 +13,7 @@ use axum::response::Response;
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::api::PostParams;
 use piecework_client::Api;
-use piecework_client::error_log::plain;
+use piecework_client::error_log::format_api_error;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::SetOnce;
 
@@ -93,7 +93,7 @@ impl Authorizer {
         match self.reviews.create(&PostParams::default(), &SubjectAccessReview { spec, ..Default::default() }).await {
             Ok(review) => Ok(review.status.is_some_and(|status| status.allowed)),
             Err(error) => {
-                Err((StatusCode::INTERNAL_SERVER_ERROR, format!("failed to authorize user {:?}: {}", subject.user, plain(&error))))
+                Err((StatusCode::INTERNAL_SERVER_ERROR, format!("failed to authorize user {:?}: {}", subject.user, format_api_error(&error))))
             }
         }
     }

@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::state::{Logs, attempts};
+use super::state::{ServerState, list_attempts};
 use crate::limits::LOG_CHUNKS_QUEUED;
 use crate::logs::options::Query;
 use crate::logs::selection::{self, NoLog};
@@ -18,47 +18,47 @@ use crate::resolve::container::container_id;
 use crate::worker::exit;
 
 pub(super) async fn container_logs(
-    State(logs): State<Logs>,
+    State(state): State<ServerState>,
     Path((namespace, pod, container)): Path<(String, String, String)>,
     UrlQuery(query): UrlQuery<Query>,
 ) -> Response {
-    match open(&logs, &namespace, &pod, &container, &query).await {
+    match open(&state, &namespace, &pod, &container, &query).await {
         Ok(body) => ([(header::CONTENT_TYPE, "text/plain")], body).into_response(),
-        Err(refused) => {
-            let code = StatusCode::from_u16(refused.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-            (code, refused.message).into_response()
+        Err(error) => {
+            let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            (code, error.message).into_response()
         }
     }
 }
 
-async fn open(logs: &Logs, namespace: &str, name: &str, container: &str, query: &Query) -> Result<Body, NoLog> {
+async fn open(state: &ServerState, namespace: &str, name: &str, container: &str, query: &Query) -> Result<Body, NoLog> {
     let missing = || NoLog { code: 404, message: format!("pods {name:?} not found") };
-    let pod = logs.pod(namespace, name).await.ok_or_else(missing)?;
-    let options = query.options(logs.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
-    let directory = logs.context.paths.container_logs(&pod, container);
-    let files = attempts(&directory).await;
-    let usual = selection::attempt(&pod, container, query.wants_previous(), &files)?;
+    let pod = state.pod(namespace, name).await.ok_or_else(missing)?;
+    let options = query.options(state.context.clock.now()).map_err(|message| NoLog { code: 422, message })?;
+    let directory = state.context.paths.container_logs(&pod, container);
+    let files = list_attempts(&directory).await;
+    let selected = selection::select_attempt(&pod, container, query.wants_previous(), &files)?;
     let attempt = match query.attempt {
-        Some(named) if files.contains(&named) => named,
-        Some(named) if named < usual => return Err(NoLog { code: 404, message: format!("the log of run {named} is not kept") }),
-        _ => usual,
+        Some(requested) if files.contains(&requested) => requested,
+        Some(requested) if requested < selected => return Err(NoLog { code: 404, message: format!("the log of attempt {requested} is no longer available") }),
+        _ => selected,
     };
-    let path = logs.context.paths.log(&pod, container, attempt);
+    let path = state.context.paths.log(&pod, container, attempt);
     let id = container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
-    let logs = logs.clone();
+    let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
     tokio::spawn(async move {
-        // Not of a log that ends for another reason.
-        let over = AtomicBool::new(false);
-        let ended = async {
-            // Also of one that the runtime does not know: it writes nothing any more.
-            exit::end_of(&logs.context, &id).await;
-            over.store(true, Ordering::Relaxed);
+        // Distinguishes a container exit from other reasons for the log to end.
+        let has_exited = AtomicBool::new(false);
+        let exited = async {
+            // Also resolves for a container unknown to the runtime, which cannot write any more.
+            exit::wait(&state.context, &id).await;
+            has_exited.store(true, Ordering::Relaxed);
         };
-        match send_log(&path, &options, &logs.kept_files, ended, &sender).await {
-            Ok(()) if over.load(Ordering::Relaxed) && !sender.is_closed() => logs.told(&pod, &id).await,
+        match send_log(&path, &options, &state.retention_budget, exited, &sender).await {
+            Ok(()) if has_exited.load(Ordering::Relaxed) && !sender.is_closed() => state.wait_for_exit_status(&pod, &id).await,
             Ok(()) => {}
-            // The reader may have gone.
+            // The client may have disconnected.
             Err(error) => drop(sender.send(Err(error)).await),
         }
     });

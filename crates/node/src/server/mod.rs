@@ -26,56 +26,62 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use crate::accept;
 use crate::context::Context;
-use crate::limits::{TLS_HANDSHAKE, TLS_HANDSHAKES};
+use crate::limits::{TLS_HANDSHAKE_TIMEOUT, MAX_TLS_HANDSHAKES};
 use authorization::Authorizer;
-pub use state::Logs;
+pub use state::ServerState;
 
-/// Port 0: a free one.
-pub fn bind(place: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
-    let listener = piecework_runtime::listener::bind(place)?;
+/// Binds the server's listener and returns its address. Port 0 picks a free port.
+///
+/// # Errors
+///
+/// Fails if the address cannot be bound.
+pub fn bind(requested: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
+    let listener = piecework_runtime::listener::bind(requested)?;
     let address = listener.local_addr()?;
     Ok((listener, address))
 }
 
-pub fn router(logs: Logs) -> Router {
+/// Builds the router for all endpoints.
+pub fn router(state: ServerState) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok"))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(logs::container_logs))
-        .with_state(logs.clone())
-        .merge(streams::router(logs))
+        .with_state(state.clone())
+        .merge(streams::router(state))
 }
 
-/// Serves until dropped. Connections end with it.
+/// Serves connections. Dropping the future closes them.
 pub async fn serve(listener: TcpListener, tls: rustls::ServerConfig, router: Router, context: &Arc<Context>) -> Infallible {
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let mut connections = JoinSet::new();
-    // Any Pod can connect, also under the API server's address. So the oldest gives way: to refuse the newest would lock that one out.
+    // Any Pod can connect, even from the API server's address. Evict the oldest handshake, because
+    // rejecting new ones would let a Pod lock the API server out.
     let mut handshakes: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
         tokio::select! {
             biased;
             Some(_) = connections.join_next() => {}
-            (socket, peer) = accept::next(&listener, "a connection of the API server") => {
-                handshakes.retain(|place| !place.is_closed());
-                if handshakes.len() >= TLS_HANDSHAKES {
+            (socket, peer) = accept::next(&listener, "an HTTPS connection") => {
+                handshakes.retain(|slot| !slot.is_closed());
+                if handshakes.len() >= MAX_TLS_HANDSHAKES {
                     handshakes.pop_front();
                 }
-                let (place, mut taken) = oneshot::channel();
-                handshakes.push_back(place);
-                prepare(&socket);
+                let (slot, mut evicted) = oneshot::channel();
+                handshakes.push_back(slot);
+                configure_socket(&socket);
                 let (acceptor, router, context) = (acceptor.clone(), router.clone(), Arc::clone(context));
                 connections.spawn(async move {
                     let accepted = tokio::select! {
                         biased;
-                        accepted = tokio::time::timeout(TLS_HANDSHAKE, acceptor.accept(socket)) => accepted,
-                        _ = &mut taken => return tracing::debug!(%peer, "TLS handshake gave way to newer ones"),
+                        accepted = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, acceptor.accept(socket)) => accepted,
+                        _ = &mut evicted => return tracing::debug!(%peer, "aborted TLS handshake to accept a newer connection"),
                     };
                     let socket = match accepted {
                         Ok(Ok(socket)) => socket,
-                        Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake refused"),
-                        Err(_) => return tracing::debug!(%peer, "TLS handshake took too long"),
+                        Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+                        Err(_) => return tracing::debug!(%peer, "TLS handshake timed out"),
                     };
-                    serve_connection(socket, peer, router, &context, taken).await;
+                    serve_connection(socket, peer, router, &context, evicted).await;
                 });
             }
         }
@@ -103,15 +109,15 @@ async fn serve_connection(
         _ = evicted => return tracing::debug!(%peer, "closed an unauthorized connection to accept a newer one"),
     };
     if let Err(error) = result {
-        tracing::debug!(%peer, error, "a connection ended");
+        tracing::debug!(%peer, error, "connection closed with an error");
     }
 }
 
-fn prepare(socket: &TcpStream) {
-    // The last line of a log, or a key that somebody pressed, must not wait until the one before is acknowledged.
+fn configure_socket(socket: &TcpStream) {
+    // Log lines and keystrokes must not wait for the previous segment's ACK.
     let _ = socket.set_nodelay(true);
-    // When the API server's machine is gone, so is everybody who was attached through it. Only asking tells; the kernel does it after two
-    // hours of silence.
+    // Keepalive detects a dead API server host, and thus its attached clients, after two idle
+    // hours.
     let _ = setsockopt(socket, sockopt::KeepAlive, &true);
 }
 
@@ -123,10 +129,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_silent_api_server_is_asked_whether_it_is_there() {
+    async fn enables_tcp_keepalive() {
         let (listener, address) = bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let (_caller, taken) = tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
-        prepare(&taken.0);
-        assert!(getsockopt(&taken.0, sockopt::KeepAlive).unwrap());
+        let (_caller, accepted) = tokio::join!(TcpStream::connect(address), accept::next(&listener, "a connection"));
+        configure_socket(&accepted.0);
+        assert!(getsockopt(&accepted.0, sockopt::KeepAlive).unwrap());
     }
 }

@@ -9,35 +9,37 @@ use piecework_client::informer::{Cache, object_key};
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::limits::LOG_END_PATIENCE;
-use crate::logs::Room;
+use crate::limits::LOG_END_TIMEOUT;
+use crate::logs::RetentionBudget;
 use crate::pod::spec;
 
-/// What the handlers need.
+/// State shared by the request handlers.
 #[derive(Clone)]
-pub struct Logs {
+pub struct ServerState {
     pub context: Arc<Context>,
     pub pods: Cache<Pod>,
-    /// Told after every change of `pods`.
+    /// Notified after every change to `pods`.
     pub changes: watch::Receiver<()>,
-    pub kept_files: Arc<Room>,
+    pub retention_budget: Arc<RetentionBudget>,
 }
 
-impl Logs {
-    /// A Pod of this node. An agent that has just started knows its Pods a moment later than it can be asked.
+impl ServerState {
+    /// Looks up a Pod on this node. Waits for the cache to sync, since requests can arrive before
+    /// it has.
     pub async fn pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         self.pods.synced().await;
         self.pods.get(&format!("{namespace}/{name}"))
     }
 
-    /// Waits a little until the Pod's status says what the end of a run's log says: whoever has read that asks for the status next.
-    pub(super) async fn told(&self, pod: &Pod, id: &str) {
+    /// Waits briefly for the Pod's status to show the container's exit, because clients read the
+    /// status right after the log ends.
+    pub(super) async fn wait_for_exit_status(&self, pod: &Pod, id: &str) {
         let mut changes = self.changes.clone();
         let key = object_key(&pod.metadata);
-        let told = async {
+        let reported = async {
             loop {
                 changes.mark_unchanged();
-                if self.pods.get(&key).is_none_or(|now| now.metadata.uid != pod.metadata.uid || says_ended(&now, id)) {
+                if self.pods.get(&key).is_none_or(|current| current.metadata.uid != pod.metadata.uid || is_reported_terminated(&current, id)) {
                     return;
                 }
                 if changes.changed().await.is_err() {
@@ -45,27 +47,27 @@ impl Logs {
                 }
             }
         };
-        let _ = tokio::time::timeout(LOG_END_PATIENCE, told).await;
+        let _ = tokio::time::timeout(LOG_END_TIMEOUT, reported).await;
     }
 }
 
-/// Whether the Pod's status says so of this very run. One of which it says nothing yet may run.
-pub(crate) fn says_ended(pod: &Pod, id: &str) -> bool {
+/// Returns `true` if the Pod's status shows the attempt `id` as terminated.
+pub(crate) fn is_reported_terminated(pod: &Pod, id: &str) -> bool {
     let statuses = pod.status.iter().flat_map(spec::container_statuses);
     let states = statuses.flat_map(|status| [&status.state, &status.last_state]).flatten();
-    let mut ended = states.filter_map(|state| state.terminated.as_ref()?.container_id.as_deref());
-    ended.any(|ended| ended.split_once("://").is_some_and(|(_, ended)| ended == id))
+    let mut terminated = states.filter_map(|state| state.terminated.as_ref()?.container_id.as_deref());
+    terminated.any(|terminated| terminated.split_once("://").is_some_and(|(_, terminated)| terminated == id))
 }
 
 /// Attempts with a log file, ascending.
-pub(crate) async fn attempts(directory: &Path) -> Vec<u32> {
-    let mut found = BTreeSet::new();
+pub(crate) async fn list_attempts(directory: &Path) -> Vec<u32> {
+    let mut attempts = BTreeSet::new();
     if let Ok(mut entries) = tokio::fs::read_dir(directory).await {
         while let Ok(Some(entry)) = entries.next_entry().await {
             let name = entry.file_name();
             let number: Option<u32> = name.to_str().and_then(|name| name.strip_suffix(".log")).and_then(|number| number.parse().ok());
-            found.extend(number);
+            attempts.extend(number);
         }
     }
-    found.into_iter().collect()
+    attempts.into_iter().collect()
 }

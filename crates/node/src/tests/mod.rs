@@ -1,4 +1,4 @@
-//! The whole agent against the real API server in this process, with a runtime that runs scripts instead of processes.
+//! Tests the agent against an in-process API server and a scripted runtime.
 #![allow(clippy::unwrap_used)]
 
 mod lifecycle;
@@ -27,13 +27,13 @@ use tokio::task::JoinHandle;
 use crate::{Housekeeping, Options, limits::DEFAULT_MAX_PODS, run};
 
 const NODE: &str = "node-1";
-/// What the seed's clusters have; created on first use.
+/// The namespace for all test objects.
 const NAMESPACE: &str = "default";
 
-/// How to stop it, and its task.
+/// The agent's shutdown sender and task.
 type RunningAgent = (watch::Sender<bool>, JoinHandle<Result<(), crate::Error>>);
 
-struct House {
+struct TestCluster {
     directory: TempDir,
     client: kube::Client,
     pki: Pki,
@@ -44,7 +44,7 @@ struct House {
     agent: Option<RunningAgent>,
 }
 
-impl House {
+impl TestCluster {
     async fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let pki = Pki::open(&directory.path().join("pki")).unwrap();
@@ -57,7 +57,7 @@ impl House {
         let identity = Identity::new("test", &["system:masters"]);
         let client = kube::Client::new(server.in_process(identity), NAMESPACE);
         let images = ImageStore::open(&directory.path().join("images")).unwrap();
-        image_layout(&directory.path().join("layout"));
+        write_image_layout(&directory.path().join("layout"));
         images.import(&directory.path().join("layout"), Some("busybox")).await.unwrap();
         let (mut informer, pods) = Informer::new(Api::<Pod>::all(client.clone()), ListParams::default());
         let (sender, changes) = mpsc::unbounded_channel();
@@ -65,7 +65,7 @@ impl House {
         tokio::spawn(informer.run());
         pods.synced().await;
         let runtime = ScriptedRuntime::new(SystemClock.now());
-        House { directory, client, pki, runtime, images, pods, changes, agent: None }
+        TestCluster { directory, client, pki, runtime, images, pods, changes, agent: None }
     }
 
     fn start_agent(&mut self) {
@@ -107,31 +107,31 @@ impl House {
         self.api().create(&PostParams::default(), &pod).await.unwrap()
     }
 
-    /// Waits until the Pod is as wanted.
-    async fn until(&mut self, name: &str, wanted: impl Fn(&Pod) -> bool) -> Arc<Pod> {
+    /// Waits until the Pod satisfies `predicate`.
+    async fn wait_for(&mut self, name: &str, predicate: impl Fn(&Pod) -> bool) -> Arc<Pod> {
         let key = format!("{NAMESPACE}/{name}");
         loop {
-            if let Some(pod) = self.pods.get(&key).filter(|pod| wanted(pod)) {
+            if let Some(pod) = self.pods.get(&key).filter(|pod| predicate(pod)) {
                 return pod;
             }
             self.changes.recv().await.unwrap();
         }
     }
 
-    async fn until_gone(&mut self, name: &str) {
+    async fn wait_for_removal(&mut self, name: &str) {
         while self.pods.get(&format!("{NAMESPACE}/{name}")).is_some() {
             self.changes.recv().await.unwrap();
         }
     }
 
-    /// `Reason: message` of every Event about the Pod. The agent writes the last ones when it stops.
+    /// Returns the Pod's Events as `Reason: message`. Stop the agent first to flush them.
     async fn events(&self, pod: &str) -> Vec<String> {
         let events = Api::<Event>::namespaced(self.client.clone(), NAMESPACE).list(&ListParams::default()).await.unwrap();
-        let about = events.items.into_iter().filter(|event| event.involved_object.name.as_deref() == Some(pod));
-        about.map(|event| format!("{}: {}", event.reason.unwrap_or_default(), event.message.unwrap_or_default())).collect()
+        let matching = events.items.into_iter().filter(|event| event.involved_object.name.as_deref() == Some(pod));
+        matching.map(|event| format!("{}: {}", event.reason.unwrap_or_default(), event.message.unwrap_or_default())).collect()
     }
 
-    /// The reason of every Event from now on, as it is written.
+    /// Streams the reason of each Event as it is written.
     fn reasons(&self) -> mpsc::UnboundedReceiver<String> {
         let (mut events, _) = Informer::new(Api::<Event>::namespaced(self.client.clone(), NAMESPACE), ListParams::default());
         let (sender, reasons) = mpsc::unbounded_channel();
@@ -144,7 +144,7 @@ impl House {
         Api::namespaced(self.client.clone(), NAMESPACE)
     }
 
-    /// With one key, `k`.
+    /// Creates a ConfigMap with the single key `k`.
     async fn create_config_map(&self, name: &str) {
         let map = piecework_codec::from_value(json!({"metadata": {"name": name}, "data": {"k": "v"}})).unwrap();
         self.config_maps().create(&PostParams::default(), &map).await.unwrap();
@@ -163,22 +163,22 @@ fn phase(pod: &Pod) -> &str {
     crate::pod::spec::phase(pod)
 }
 
-fn is(wanted: &str) -> impl Fn(&Pod) -> bool + '_ {
-    move |pod| phase(pod) == wanted
+fn has_phase(expected: &str) -> impl Fn(&Pod) -> bool + '_ {
+    move |pod| phase(pod) == expected
 }
 
 fn state(pod: &Pod) -> Value {
     serde_json::to_value(&pod.status.as_ref().unwrap().container_statuses.as_ref().unwrap()[0]).unwrap()
 }
 
-fn waits_for(reason: &str) -> impl Fn(&Pod) -> bool + '_ {
+fn is_waiting(reason: &str) -> impl Fn(&Pod) -> bool + '_ {
     move |pod| {
         pod.status.as_ref().is_some_and(|status| status.container_statuses.is_some()) && state(pod)["state"]["waiting"]["reason"] == reason
     }
 }
 
-/// An image with one empty layer.
-fn image_layout(root: &Path) {
+/// Writes an OCI layout for an image with one empty layer.
+fn write_image_layout(root: &Path) {
     let blobs = root.join("blobs/sha256");
     std::fs::create_dir_all(&blobs).unwrap();
     let put = |bytes: &[u8]| {
@@ -201,33 +201,33 @@ fn image_layout(root: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_runs_to_its_end() {
-    let mut house = House::new().await;
-    house.runtime.script("name:fails", Behaviour::ends(std::time::Duration::ZERO, Outcome::Code(7)));
-    house.start_agent();
-    let created = house.create("ok", json!({"restartPolicy": "Never"})).await;
-    let pod = house.until("ok", is("Succeeded")).await;
+async fn runs_pod_to_completion() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script("name:fails", Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(7)));
+    cluster.start_agent();
+    let created = cluster.create("ok", json!({"restartPolicy": "Never"})).await;
+    let pod = cluster.wait_for("ok", has_phase("Succeeded")).await;
     assert_eq!(state(&pod)["state"]["terminated"]["reason"], "Completed");
     assert_eq!(state(&pod)["imageID"].as_str().unwrap().len(), 71);
     let uid = created.metadata.uid.clone().unwrap();
-    assert_eq!(house.runtime.starts(), [format!("{uid}_main_0")]);
-    house
+    assert_eq!(cluster.runtime.starts(), [format!("{uid}_main_0")]);
+    cluster
         .create("bad", json!({"restartPolicy": "Never", "containers": [{"name": "fails", "image": "busybox", "command": ["false"]}]}))
         .await;
-    let bad = house.until("bad", is("Failed")).await;
+    let bad = cluster.wait_for("bad", has_phase("Failed")).await;
     assert_eq!(state(&bad)["state"]["terminated"]["exitCode"], 7);
 
-    // Node and Lease are there, and so is the Pod's story.
-    let node = Api::<Node>::all(house.client.clone()).get(NODE).await.unwrap();
+    // The Node, its Lease and the Pod's Events exist.
+    let node = Api::<Node>::all(cluster.client.clone()).get(NODE).await.unwrap();
     let status = node.status.unwrap();
     let capacity = status.capacity.unwrap();
     assert_eq!(piecework_api::quantity::Quantity::parse(&capacity["pods"].0).unwrap().value(), 1000);
     assert!(status.daemon_endpoints.is_some());
     assert!(status.conditions.unwrap().iter().any(|condition| condition.type_ == "Ready" && condition.status == "True"));
-    house.stop_agent().await;
-    let lease = Api::<Lease>::namespaced(house.client.clone(), "kube-node-lease").get(NODE).await.unwrap();
+    cluster.stop_agent().await;
+    let lease = Api::<Lease>::namespaced(cluster.client.clone(), "kube-node-lease").get(NODE).await.unwrap();
     assert_eq!(lease.spec.unwrap().lease_duration_seconds, Some(40));
-    let events = Api::<Event>::namespaced(house.client.clone(), NAMESPACE).list(&ListParams::default()).await.unwrap();
+    let events = Api::<Event>::namespaced(cluster.client.clone(), NAMESPACE).list(&ListParams::default()).await.unwrap();
     let mut reasons: Vec<String> = events
         .items
         .into_iter()
@@ -238,184 +238,184 @@ async fn a_pod_runs_to_its_end() {
     assert_eq!(reasons, ["Created", "Pulled", "Started"]);
 }
 
-/// spec/jobs.md 9.5: whoever names the node of a Pod himself can be wrong about it.
+/// spec/jobs.md 9.5: a Pod that sets `nodeName` directly may not match the node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_belongs_elsewhere_is_refused() {
-    let mut house = House::new().await;
-    house.start_agent();
-    house.create("elsewhere", json!({"restartPolicy": "Never", "nodeSelector": {"disk": "ssd"}})).await;
-    let pod = house.until("elsewhere", is("Failed")).await;
+async fn rejects_pod_with_mismatched_node_selector() {
+    let mut cluster = TestCluster::new().await;
+    cluster.start_agent();
+    cluster.create("elsewhere", json!({"restartPolicy": "Never", "nodeSelector": {"disk": "ssd"}})).await;
+    let pod = cluster.wait_for("elsewhere", has_phase("Failed")).await;
     assert_eq!(pod.status.as_ref().unwrap().reason.as_deref(), Some("NodeAffinity"));
-    house.create("here", json!({"restartPolicy": "Never", "nodeSelector": {"kubernetes.io/hostname": NODE}})).await;
-    house.until("here", is("Succeeded")).await;
-    assert_eq!(house.runtime.starts().len(), 1);
-    house.stop_agent().await;
+    cluster.create("here", json!({"restartPolicy": "Never", "nodeSelector": {"kubernetes.io/hostname": NODE}})).await;
+    cluster.wait_for("here", has_phase("Succeeded")).await;
+    assert_eq!(cluster.runtime.starts().len(), 1);
+    cluster.stop_agent().await;
 }
 
-/// Nor has he asked anybody for its ports.
+/// Directly bound Pods also bypass the scheduler's host port check.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_of_the_machine_stays_with_the_pod_that_has_it() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
+async fn running_pod_keeps_its_host_port() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
     let port = json!({"containerPort": 53, "hostPort": 53, "protocol": "UDP"});
     let spec = || json!({"restartPolicy": "Never", "containers": [{"name": "main", "image": "busybox", "ports": [port]}]});
-    house.create("p2", spec()).await;
-    house.until("p2", is("Running")).await;
-    house.create("p3", spec()).await;
-    let refused = house.until("p3", is("Failed")).await;
-    assert_eq!(refused.status.as_ref().unwrap().reason.as_deref(), Some("NodePorts"));
-    house.stop_agent().await;
-    // The next agent hears of this one first.
-    house.create("p1", spec()).await;
-    house.start_agent();
-    house.until("p1", is("Failed")).await;
-    house.until("p2", is("Running")).await;
-    assert_eq!(house.runtime.starts().len(), 1);
-    house.stop_agent().await;
+    cluster.create("p2", spec()).await;
+    cluster.wait_for("p2", has_phase("Running")).await;
+    cluster.create("p3", spec()).await;
+    let rejected = cluster.wait_for("p3", has_phase("Failed")).await;
+    assert_eq!(rejected.status.as_ref().unwrap().reason.as_deref(), Some("NodePorts"));
+    cluster.stop_agent().await;
+    // This Pod comes first in the restarted agent's list.
+    cluster.create("p1", spec()).await;
+    cluster.start_agent();
+    cluster.wait_for("p1", has_phase("Failed")).await;
+    cluster.wait_for("p2", has_phase("Running")).await;
+    assert_eq!(cluster.runtime.starts().len(), 1);
+    cluster.stop_agent().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_come_through_the_api_server_and_stay_until_the_pod_is_gone() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
-    house.create("p", json!({"restartPolicy": "Never"})).await;
-    let pod = house.until("p", is("Running")).await;
+async fn serves_logs_until_pod_is_deleted() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
+    cluster.create("p", json!({"restartPolicy": "Never"})).await;
+    let pod = cluster.wait_for("p", has_phase("Running")).await;
     let id = format!("{}_main_0", pod.metadata.uid.as_deref().unwrap());
-    let log = house.runtime.spec(&id).unwrap().log_path;
+    let log = cluster.runtime.spec(&id).unwrap().log_path;
     std::fs::create_dir_all(log.parent().unwrap()).unwrap();
     std::fs::write(&log, "2024-01-01T00:00:01Z stdout F 3.14\n").unwrap();
-    assert_eq!(house.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
+    assert_eq!(cluster.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
     let followed = {
-        let api = house.api();
+        let api = cluster.api();
         tokio::spawn(async move { api.logs("p", &LogParams { follow: true, ..LogParams::default() }).await })
     };
-    house.runtime.finish(&id, Outcome::Code(0));
+    cluster.runtime.finish(&id, Outcome::Code(0));
     assert_eq!(followed.await.unwrap().unwrap(), "3.14\n");
-    let pod = house.until("p", is("Succeeded")).await;
-    assert_eq!(house.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
-    house.api().delete("p", &DeleteParams::default()).await.unwrap();
-    house.until_gone("p").await;
-    // Stopping waits for what is being removed.
-    house.stop_agent().await;
-    house.start_agent();
-    house.create("next", json!({"restartPolicy": "Never"})).await;
-    house.until("next", is("Running")).await;
-    house.stop_agent().await;
-    assert!(!house.logs(&pod).exists());
+    let pod = cluster.wait_for("p", has_phase("Succeeded")).await;
+    assert_eq!(cluster.api().logs("p", &LogParams::default()).await.unwrap(), "3.14\n");
+    cluster.api().delete("p", &DeleteParams::default()).await.unwrap();
+    cluster.wait_for_removal("p").await;
+    // Stopping the agent waits for pending removals.
+    cluster.stop_agent().await;
+    cluster.start_agent();
+    cluster.create("next", json!({"restartPolicy": "Never"})).await;
+    cluster.wait_for("next", has_phase("Running")).await;
+    cluster.stop_agent().await;
+    assert!(!cluster.logs(&pod).exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn deletion_asks_then_kills_then_removes() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs().ignores_term());
-    house.start_agent();
-    let pod = house.create("stubborn", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1})).await;
-    house.until("stubborn", is("Running")).await;
-    house.api().delete("stubborn", &DeleteParams::default()).await.unwrap();
-    house.until("stubborn", is("Failed")).await;
-    house.until_gone("stubborn").await;
+async fn deletion_sends_sigterm_then_sigkill_then_cleans_up() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever().ignores_term());
+    cluster.start_agent();
+    let pod = cluster.create("stubborn", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 1})).await;
+    cluster.wait_for("stubborn", has_phase("Running")).await;
+    cluster.api().delete("stubborn", &DeleteParams::default()).await.unwrap();
+    cluster.wait_for("stubborn", has_phase("Failed")).await;
+    cluster.wait_for_removal("stubborn").await;
     let id = format!("{}_main_0", pod.metadata.uid.unwrap());
-    assert_eq!(house.runtime.signals(), [(id.clone(), libc::SIGTERM), (id, libc::SIGKILL)]);
-    assert!(house.runtime.list().await.unwrap().is_empty());
-    house.stop_agent().await;
+    assert_eq!(cluster.runtime.signals(), [(id.clone(), libc::SIGTERM), (id, libc::SIGKILL)]);
+    assert!(cluster.runtime.list().await.unwrap().is_empty());
+    cluster.stop_agent().await;
 }
 
 #[tokio::test]
-async fn a_container_that_outlives_its_killing_is_told_of() {
-    let mut house = House::new().await;
-    let mut reasons = house.reasons();
-    house.runtime.script_default(Behaviour::runs().ignores_term().outlives_kill(crate::limits::KILL_PATIENCE * 100));
-    house.start_agent();
-    house.create("stuck", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0})).await;
-    house.until("stuck", is("Running")).await;
-    house.api().delete("stuck", &DeleteParams::default().grace_period(1)).await.unwrap();
-    while house.runtime.signals().iter().all(|(_, signal)| *signal != libc::SIGKILL) {
+async fn reports_container_that_survives_sigkill() {
+    let mut cluster = TestCluster::new().await;
+    let mut reasons = cluster.reasons();
+    cluster.runtime.script_default(Behaviour::run_forever().ignores_term().with_kill_delay(crate::limits::KILL_TIMEOUT * 100));
+    cluster.start_agent();
+    cluster.create("stuck", json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0})).await;
+    cluster.wait_for("stuck", has_phase("Running")).await;
+    cluster.api().delete("stuck", &DeleteParams::default().grace_period(1)).await.unwrap();
+    while cluster.runtime.signals().iter().all(|(_, signal)| *signal != libc::SIGKILL) {
         tokio::task::yield_now().await;
     }
     tokio::time::pause();
-    tokio::time::advance(crate::limits::KILL_PATIENCE).await;
+    tokio::time::advance(crate::limits::KILL_TIMEOUT).await;
     tokio::time::resume();
     while reasons.recv().await.unwrap() != "FailedKillPod" {}
-    house.stop_agent().await;
+    cluster.stop_agent().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_comes_back_finds_everything_again() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
+async fn restarted_agent_recovers_pod_state() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
     for name in ["goes-on", "ends", "vanishes"] {
-        house.create(name, json!({"restartPolicy": "Never"})).await;
-        house.until(name, is("Running")).await;
+        cluster.create(name, json!({"restartPolicy": "Never"})).await;
+        cluster.wait_for(name, has_phase("Running")).await;
     }
-    house.stop_agent().await;
-    assert_eq!(house.runtime.running().len(), 3, "containers outlive the agent");
+    cluster.stop_agent().await;
+    assert_eq!(cluster.runtime.running().len(), 3, "containers outlive the agent");
     let id = |pod: &Pod| format!("{}_main_0", pod.metadata.uid.as_deref().unwrap());
-    let ends = house.until("ends", |_| true).await;
-    house.runtime.finish(&id(&ends), Outcome::Message(3, "why".into()));
-    house.api().delete("vanishes", &DeleteParams::default().grace_period(0)).await.unwrap();
-    house.until_gone("vanishes").await;
+    let exiting = cluster.wait_for("ends", |_| true).await;
+    cluster.runtime.finish(&id(&exiting), Outcome::Message(3, "why".into()));
+    cluster.api().delete("vanishes", &DeleteParams::default().grace_period(0)).await.unwrap();
+    cluster.wait_for_removal("vanishes").await;
 
-    house.start_agent();
-    let ended = house.until("ends", is("Failed")).await;
-    assert_eq!(state(&ended)["state"]["terminated"]["exitCode"], 3);
-    assert_eq!(state(&ended)["state"]["terminated"]["message"], "why");
-    let goes_on = house.until("goes-on", is("Running")).await;
-    house.runtime.finish(&id(&goes_on), Outcome::Code(0));
-    house.until("goes-on", is("Succeeded")).await;
-    assert_eq!(house.runtime.starts().len(), 3, "nothing ran twice");
-    house.stop_agent().await;
-    crate::drain(&house.runtime).await.unwrap();
-    assert!(house.runtime.list().await.unwrap().is_empty());
+    cluster.start_agent();
+    let failed = cluster.wait_for("ends", has_phase("Failed")).await;
+    assert_eq!(state(&failed)["state"]["terminated"]["exitCode"], 3);
+    assert_eq!(state(&failed)["state"]["terminated"]["message"], "why");
+    let still_running = cluster.wait_for("goes-on", has_phase("Running")).await;
+    cluster.runtime.finish(&id(&still_running), Outcome::Code(0));
+    cluster.wait_for("goes-on", has_phase("Succeeded")).await;
+    assert_eq!(cluster.runtime.starts().len(), 3, "nothing ran twice");
+    cluster.stop_agent().await;
+    crate::drain(&cluster.runtime).await.unwrap();
+    assert!(cluster.runtime.list().await.unwrap().is_empty());
 }
 
-/// What a container printed last can be its termination message, also for an agent that did not see its end.
+/// `FallbackToLogsOnError` works even if the container exits while no agent is running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_from_logs_outlive_the_agent() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
+async fn log_termination_message_survives_agent_restart() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
     let container = |name: &str| json!({"name": name, "image": "busybox", "terminationMessagePolicy": "FallbackToLogsOnError"});
-    house.create("talks", json!({"restartPolicy": "Never", "containers": [container("ends"), container("stays")]})).await;
-    let pod = house.until("talks", is("Running")).await;
+    cluster.create("talks", json!({"restartPolicy": "Never", "containers": [container("ends"), container("stays")]})).await;
+    let pod = cluster.wait_for("talks", has_phase("Running")).await;
     let id = |name: &str| format!("{}_{name}_0", pod.metadata.uid.as_deref().unwrap());
-    house.stop_agent().await;
-    let log = house.runtime.spec(&id("ends")).unwrap().log_path;
+    cluster.stop_agent().await;
+    let log = cluster.runtime.spec(&id("ends")).unwrap().log_path;
     std::fs::create_dir_all(log.parent().unwrap()).unwrap();
     std::fs::write(log, "2024-01-01T00:00:01Z stdout F last words\n").unwrap();
-    house.runtime.finish(&id("ends"), Outcome::Code(3));
+    cluster.runtime.finish(&id("ends"), Outcome::Code(3));
 
-    house.start_agent();
-    let pod = house.until("talks", |pod| state(pod)["state"]["terminated"].is_object()).await;
+    cluster.start_agent();
+    let pod = cluster.wait_for("talks", |pod| state(pod)["state"]["terminated"].is_object()).await;
     assert_eq!(state(&pod)["state"]["terminated"]["message"], "last words\n");
-    // The next agent finds it told, and tells the same.
-    house.stop_agent().await;
-    house.runtime.finish(&id("stays"), Outcome::Code(0));
-    house.start_agent();
-    let pod = house.until("talks", is("Failed")).await;
+    // Another restart preserves the reported message.
+    cluster.stop_agent().await;
+    cluster.runtime.finish(&id("stays"), Outcome::Code(0));
+    cluster.start_agent();
+    let pod = cluster.wait_for("talks", has_phase("Failed")).await;
     assert_eq!(state(&pod)["state"]["terminated"]["message"], "last words\n");
-    house.stop_agent().await;
+    cluster.stop_agent().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failures_restart_in_place_and_back_off() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::ends(std::time::Duration::ZERO, Outcome::Code(1)));
-    house.start_agent();
-    house.create("again", json!({"restartPolicy": "OnFailure"})).await;
-    let pod = house.until("again", waits_for("CrashLoopBackOff")).await;
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::exit_after(std::time::Duration::ZERO, Outcome::Code(1)));
+    cluster.start_agent();
+    cluster.create("again", json!({"restartPolicy": "OnFailure"})).await;
+    let pod = cluster.wait_for("again", is_waiting("CrashLoopBackOff")).await;
     assert_eq!((phase(&pod), state(&pod)["restartCount"].as_i64()), ("Running", Some(1)));
     assert_eq!(state(&pod)["lastState"]["terminated"]["exitCode"], 1);
-    assert_eq!(house.runtime.starts().len(), 2);
-    house.stop_agent().await;
+    assert_eq!(cluster.runtime.starts().len(), 2);
+    cluster.stop_agent().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_missing_is_named_and_waited_for() {
-    let mut house = House::new().await;
-    house.start_agent();
+async fn reports_and_retries_missing_dependencies() {
+    let mut cluster = TestCluster::new().await;
+    cluster.start_agent();
     let container = |extra: Value| {
         let mut container = json!({"name": "main", "image": "busybox", "command": ["true"]});
         extra.as_object().unwrap().iter().for_each(|(key, value)| container[key] = value.clone());
@@ -433,124 +433,124 @@ async fn what_is_missing_is_named_and_waited_for() {
         ),
     ];
     for (name, extra, reason, message) in cases {
-        house.create(name, container(extra)).await;
-        let pod = house.until(name, waits_for(reason)).await;
+        cluster.create(name, container(extra)).await;
+        let pod = cluster.wait_for(name, is_waiting(reason)).await;
         assert!(state(&pod)["state"]["waiting"]["message"].as_str().unwrap().contains(message), "{}", state(&pod));
         assert_eq!(phase(&pod), "Pending");
     }
-    assert!(house.runtime.starts().is_empty());
-    // Another image is tried at once, whatever was wrong with the last one.
+    assert!(cluster.runtime.starts().is_empty());
+    // A corrected image is tried immediately.
     let corrected = json!({"spec": {"containers": [{"name": "main", "image": "busybox"}]}});
-    house.api().patch("invalid", &PatchParams::default(), &Patch::Strategic(corrected)).await.unwrap();
-    house.until("invalid", is("Succeeded")).await;
-    // A restart of the agent tries at once what waited.
-    house.stop_agent().await;
+    cluster.api().patch("invalid", &PatchParams::default(), &Patch::Strategic(corrected)).await.unwrap();
+    cluster.wait_for("invalid", has_phase("Succeeded")).await;
+    // An agent restart retries waiting Pods immediately.
+    cluster.stop_agent().await;
     let secret: Secret = piecework_codec::from_value(json!({"metadata": {"name": "s"}, "stringData": {"k": "v"}})).unwrap();
-    Api::<Secret>::namespaced(house.client.clone(), NAMESPACE).create(&PostParams::default(), &secret).await.unwrap();
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
-    let pod = house.until("secret", is("Running")).await;
-    let specification = house.runtime.spec(&format!("{}_main_0", pod.metadata.uid.as_deref().unwrap())).unwrap();
+    Api::<Secret>::namespaced(cluster.client.clone(), NAMESPACE).create(&PostParams::default(), &secret).await.unwrap();
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
+    let pod = cluster.wait_for("secret", has_phase("Running")).await;
+    let specification = cluster.runtime.spec(&format!("{}_main_0", pod.metadata.uid.as_deref().unwrap())).unwrap();
     assert_eq!(specification.env, [("PATH".to_owned(), "/bin".to_owned()), ("V".to_owned(), "v".to_owned())]);
-    house.stop_agent().await;
+    cluster.stop_agent().await;
 }
 
-/// What was mounted stays mounted, whatever has become of its source, and also for the next agent.
+/// Written volume files survive the deletion of their source and an agent restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restart_does_not_miss_what_its_volumes_were_made_of() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    house.start_agent();
-    house.create_config_map("gone").await;
+async fn container_restarts_after_volume_source_is_deleted() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    cluster.start_agent();
+    cluster.create_config_map("gone").await;
     let container = json!({"name": "main", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let volume = json!({"name": "v", "configMap": {"name": "gone"}});
-    house.create("again", json!({"restartPolicy": "OnFailure", "containers": [container], "volumes": [volume]})).await;
-    let pod = house.until("again", is("Running")).await;
-    house.config_maps().delete("gone", &DeleteParams::default()).await.unwrap();
-    house.stop_agent().await;
+    cluster.create("again", json!({"restartPolicy": "OnFailure", "containers": [container], "volumes": [volume]})).await;
+    let pod = cluster.wait_for("again", has_phase("Running")).await;
+    cluster.config_maps().delete("gone", &DeleteParams::default()).await.unwrap();
+    cluster.stop_agent().await;
     let id = |attempt: u32| format!("{}_main_{attempt}", pod.metadata.uid.as_deref().unwrap());
-    house.runtime.finish(&id(0), Outcome::Code(1));
+    cluster.runtime.finish(&id(0), Outcome::Code(1));
 
-    house.start_agent();
-    house.until("again", |pod| state(pod)["restartCount"] == 1 && state(pod)["state"]["running"].is_object()).await;
-    let mounts = house.runtime.spec(&id(1)).unwrap().mounts;
+    cluster.start_agent();
+    cluster.wait_for("again", |pod| state(pod)["restartCount"] == 1 && state(pod)["state"]["running"].is_object()).await;
+    let mounts = cluster.runtime.spec(&id(1)).unwrap().mounts;
     let mount = mounts.iter().find(|mount| mount.target == "/v").unwrap();
     assert_eq!(std::fs::read_to_string(mount.source.join("k")).unwrap(), "v");
-    house.stop_agent().await;
+    cluster.stop_agent().await;
 }
 
-/// As upstream: also a container that needs none of them waits for all volumes of its Pod.
+/// As upstream, a container waits for all of its Pod's volumes, even those that it does not mount.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_starts_before_the_volumes_of_all_containers_are_there() {
-    let mut house = House::new().await;
-    house.runtime.script("name:late", Behaviour::runs());
-    let mut reasons = house.reasons();
-    house.start_agent();
+async fn containers_wait_for_all_pod_volumes() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script("name:late", Behaviour::run_forever());
+    let mut reasons = cluster.reasons();
+    cluster.start_agent();
     let early = json!({"name": "early", "image": "busybox"});
     let late = json!({"name": "late", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let volume = json!({"name": "v", "configMap": {"name": "late"}});
-    house.create("p", json!({"restartPolicy": "Never", "initContainers": [early], "containers": [late], "volumes": [volume]})).await;
+    cluster.create("p", json!({"restartPolicy": "Never", "initContainers": [early], "containers": [late], "volumes": [volume]})).await;
     while reasons.recv().await.unwrap() != "FailedMount" {}
-    house.stop_agent().await;
-    assert!(house.runtime.starts().is_empty());
+    cluster.stop_agent().await;
+    assert!(cluster.runtime.starts().is_empty());
     let missing = "FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"late\" not found";
-    assert!(house.events("p").await.iter().any(|event| event == missing));
+    assert!(cluster.events("p").await.iter().any(|event| event == missing));
 
-    // A restart of the agent tries at once what waited.
-    house.create_config_map("late").await;
-    house.start_agent();
-    house.until("p", is("Running")).await;
-    assert_eq!(house.runtime.starts().len(), 2);
-    house.stop_agent().await;
+    // An agent restart retries waiting Pods immediately.
+    cluster.create_config_map("late").await;
+    cluster.start_agent();
+    cluster.wait_for("p", has_phase("Running")).await;
+    assert_eq!(cluster.runtime.starts().len(), 2);
+    cluster.stop_agent().await;
 }
 
-/// As upstream: a Pod that cannot begin yet takes nothing from a registry.
+/// As upstream, a Pod that cannot start yet does not contact the registry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_pulled_before_the_volumes_are_there() {
-    let mut house = House::new().await;
-    let mut reasons = house.reasons();
-    house.start_agent();
+async fn image_pull_waits_for_volumes() {
+    let mut cluster = TestCluster::new().await;
+    let mut reasons = cluster.reasons();
+    cluster.start_agent();
     let container = json!({"name": "main", "image": "registry.invalid/absent", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let volume = json!({"name": "v", "configMap": {"name": "late"}});
-    house.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
+    cluster.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
     assert_eq!(reasons.recv().await.unwrap(), "FailedMount");
-    house.create_config_map("late").await;
+    cluster.create_config_map("late").await;
     while reasons.recv().await.unwrap() != "Pulling" {}
-    house.stop_agent().await;
+    cluster.stop_agent().await;
 }
 
-/// Anybody can write the name of anybody's volume into a claim.
+/// A claim can name any volume, including one that belongs to another claim.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_claim_gives_only_a_volume_that_is_bound_to_it() {
-    let mut house = House::new().await;
-    house.runtime.script_default(Behaviour::runs());
-    let mut reasons = house.reasons();
-    let volumes = Api::<PersistentVolume>::all(house.client.clone());
-    let claims = Api::<PersistentVolumeClaim>::namespaced(house.client.clone(), NAMESPACE);
+async fn claim_mounts_only_its_bound_volume() {
+    let mut cluster = TestCluster::new().await;
+    cluster.runtime.script_default(Behaviour::run_forever());
+    let mut reasons = cluster.reasons();
+    let volumes = Api::<PersistentVolume>::all(cluster.client.clone());
+    let claims = Api::<PersistentVolumeClaim>::namespaced(cluster.client.clone(), NAMESPACE);
     let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
     let volume = json!({"metadata": {"name": "payroll"}, "spec": {
-        "capacity": size, "accessModes": modes, "hostPath": {"path": house.directory.path().join("payroll")},
+        "capacity": size, "accessModes": modes, "hostPath": {"path": cluster.directory.path().join("payroll")},
         "claimRef": {"namespace": "other", "name": "data", "uid": "1"},
     }});
     volumes.create(&PostParams::default(), &piecework_codec::from_value(volume).unwrap()).await.unwrap();
     let spec = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "payroll"});
     let claim = piecework_codec::from_value(json!({"metadata": {"name": "mine"}, "spec": spec})).unwrap();
     let claim = claims.create(&PostParams::default(), &claim).await.unwrap();
-    house.start_agent();
+    cluster.start_agent();
     let container = json!({"name": "main", "image": "busybox", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
-    house.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
+    cluster.create("p", json!({"restartPolicy": "Never", "containers": [container], "volumes": [volume]})).await;
     while reasons.recv().await.unwrap() != "FailedMount" {}
-    house.stop_agent().await;
-    assert!(house.runtime.starts().is_empty());
-    let events = house.events("p").await;
+    cluster.stop_agent().await;
+    assert!(cluster.runtime.starts().is_empty());
+    let events = cluster.events("p").await;
     assert!(events.iter().any(|event| event.ends_with(": error processing PVC default/mine: PVC is not bound")), "{events:#?}");
 
     let bound = json!({"spec": {"claimRef": {"namespace": NAMESPACE, "name": "mine", "uid": claim.metadata.uid}}});
     volumes.patch("payroll", &PatchParams::default(), &Patch::Merge(bound)).await.unwrap();
     let status = json!({"status": {"phase": "Bound"}});
     claims.patch_status("mine", &PatchParams::default(), &Patch::Merge(status)).await.unwrap();
-    house.start_agent();
-    house.until("p", is("Running")).await;
-    house.stop_agent().await;
+    cluster.start_agent();
+    cluster.wait_for("p", has_phase("Running")).await;
+    cluster.stop_agent().await;
 }

@@ -1,7 +1,7 @@
-//! The files of one volume, changed all at once (the layout that upstream's volumes have).
+//! Updates a volume's files atomically, using upstream's layout.
 //!
-//! In: a directory and the files that it should hold. Out: `..data`, a link to a numbered directory with the files, and a link per entry
-//! through `..data`. Never: a reader who sees files of two versions, half a file, or none while there are some.
+//! Files live in a numbered directory behind the `..data` symlink, and each top-level entry links
+//! through `..data`. Swapping that symlink means that readers always see one complete version.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,28 +24,32 @@ const DIRECTORY_MODE: u32 = 0o755;
 // The sticky bit, which no item can have, marks a file that is only a mount point.
 const PLACEHOLDER_BIT: u32 = 0o1000;
 
-/// Makes the directory hold exactly these files. Nothing is touched when it does.
+/// Updates the volume at `path` to contain exactly `files`. Unchanged content is not rewritten.
+///
+/// # Errors
+///
+/// Fails if a filesystem operation fails. Calling it again completes the update.
 pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
     match fs::create_dir(path) {
-        Ok(()) => return first(path, files, group),
+        Ok(()) => return write_first(path, files, group),
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
-        Err(_) => return fs::create_dir_all(path).and_then(|()| first(path, files, group)),
+        Err(_) => return fs::create_dir_all(path).and_then(|()| write_first(path, files, group)),
     }
     let current = fs::read_link(path.join(DATA)).ok();
-    if current.as_ref().is_some_and(|current| holds(&path.join(current), files, group)) {
-        // One that was stopped, or had no room, may have left some out.
-        return links(path, files);
+    if current.as_ref().is_some_and(|current| is_up_to_date(&path.join(current), files, group)) {
+        // An interrupted write or a full disk may have left links missing.
+        return sync_links(path, files);
     }
     let version = current.as_deref().and_then(Path::to_str).and_then(|name| name.strip_prefix("..")?.parse::<u64>().ok()).unwrap_or(0) + 1;
     let name = format!("..{version}");
     let new = path.join(&name);
-    // What an agent left that was stopped in the middle.
+    // Remove leftovers of an interrupted write.
     remove(&new)?;
     write_version(CWD, &new, files, group)?;
     remove(&path.join(NEXT))?;
     symlink(&name, path.join(NEXT))?;
     fs::rename(path.join(NEXT), path.join(DATA))?;
-    links(path, files)?;
+    sync_links(path, files)?;
     for entry in fs::read_dir(path)? {
         let entry = entry?.file_name();
         let text = entry.to_string_lossy();
@@ -56,41 +60,43 @@ pub fn write(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> 
     Ok(())
 }
 
-/// The same where nothing is yet: nobody reads, and nothing has to go. What is cut off half-way has no `DATA`, so it is made anew.
-fn first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
+/// Writes the first version of a new volume. `DATA` is linked last, so an interrupted write is
+/// redone.
+fn write_first(path: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
     let volume = open_directory(CWD, path, group)?;
     write_version(volume.as_fd(), Path::new(FIRST), files, group)?;
-    for name in first_parts(files) {
+    for name in top_level_entries(files) {
         symlinkat(Path::new(DATA).join(&name), &volume, &name)?;
     }
     Ok(symlinkat(FIRST, &volume, DATA)?)
 }
 
-/// Removes one file of a volume that was written once and that nobody reads; its link stays for `add_to_first`.
-pub(super) fn take_from_first(path: &Path, file: &File) -> io::Result<()> {
+/// Removes a file from the first version of an unused volume. Its symlink is kept for
+/// `add_to_first`.
+pub(super) fn remove_from_first(path: &Path, file: &File) -> io::Result<()> {
     fs::remove_file(path.join(FIRST).join(&file.path))
 }
 
-/// Writes a file where `take_from_first` has taken one.
+/// Writes a file in place of one removed by `remove_from_first`.
 pub(super) fn add_to_first(path: &Path, file: &File, group: Option<u32>) -> io::Result<()> {
     let version = openat(CWD, path.join(FIRST), OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-    write_one(version.as_fd(), file, group)
+    write_file(version.as_fd(), file, group)
 }
 
-/// A new directory with the files.
+/// Creates a version directory with the files.
 fn write_version(parent: BorrowedFd<'_>, name: &Path, files: &[File], group: Option<u32>) -> io::Result<()> {
     mkdirat(parent, name, Mode::RWXU)?;
     let version = open_directory(parent, name, group)?;
-    files.iter().try_for_each(|file| write_one(version.as_fd(), file, group))
+    files.iter().try_for_each(|file| write_file(version.as_fd(), file, group))
 }
 
-/// The content of one file as readers see it.
+/// Reads a file from the current version.
 pub fn read(path: &Path, file: &str) -> Option<Vec<u8>> {
     fs::read(path.join(DATA).join(file)).ok()
 }
 
-/// Names of the volumes in this directory whose files were written, whatever has become of their source since.
-pub fn written(volumes: &Path) -> BTreeSet<String> {
+/// Returns the names of the volumes under `volumes` that have been written.
+pub fn list_written(volumes: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(volumes).into_iter().flatten().flatten();
     entries.filter(|entry| entry.path().join(DATA).exists()).filter_map(|entry| entry.file_name().into_string().ok()).collect()
 }
@@ -100,12 +106,12 @@ pub(super) fn create_placeholder(path: &Path) -> io::Result<()> {
     fs::File::create(path)?.set_permissions(fs::Permissions::from_mode(PLACEHOLDER_BIT | 0o644))
 }
 
-pub(super) fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
+pub(super) fn create_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     fs::create_dir_all(path)?;
     open_directory(CWD, path, group).map(drop)
 }
 
-/// Gives a new directory its mode and group.
+/// Opens a new directory and sets its mode and group.
 fn open_directory(parent: BorrowedFd<'_>, name: &Path, group: Option<u32>) -> io::Result<OwnedFd> {
     let directory = openat(parent, name, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     fchmod(&directory, Mode::from(if group.is_some() { GROUP_DIRECTORY_MODE } else { DIRECTORY_MODE }))?;
@@ -119,21 +125,21 @@ fn mode(file: &File, group: Option<u32>) -> u32 {
     file.mode | if group.is_some() { 0o040 } else { 0 }
 }
 
-fn holds(directory: &Path, files: &[File], group: Option<u32>) -> bool {
+fn is_up_to_date(directory: &Path, files: &[File], group: Option<u32>) -> bool {
     let same = |file: &File| {
         let path = directory.join(&file.path);
-        let found = fs::metadata(&path).map(|metadata| metadata.permissions().mode() & 0o777);
-        found.is_ok_and(|found| found == mode(file, group)) && fs::read(&path).is_ok_and(|content| content == file.content)
+        let existing = fs::metadata(&path).map(|metadata| metadata.permissions().mode() & 0o777);
+        existing.is_ok_and(|existing| existing == mode(file, group)) && fs::read(&path).is_ok_and(|content| content == file.content)
     };
-    count(directory).is_ok_and(|count| count == files.len()) && files.iter().all(same)
+    count_files(directory).is_ok_and(|count| count == files.len()) && files.iter().all(same)
 }
 
-fn count(directory: &Path) -> io::Result<usize> {
+fn count_files(directory: &Path) -> io::Result<usize> {
     let mut total = 0;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         total += if entry.file_type()?.is_dir() {
-            count(&entry.path())?
+            count_files(&entry.path())?
         } else {
             usize::from(entry.metadata()?.permissions().mode() & PLACEHOLDER_BIT == 0)
         };
@@ -141,7 +147,7 @@ fn count(directory: &Path) -> io::Result<usize> {
     Ok(total)
 }
 
-fn write_one(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::Result<()> {
+fn write_file(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::Result<()> {
     let mut parent = PathBuf::new();
     for part in file.path.parent().into_iter().flat_map(Path::components) {
         parent.push(part);
@@ -151,31 +157,32 @@ fn write_one(directory: BorrowedFd<'_>, file: &File, group: Option<u32>) -> io::
             Err(error) => return Err(error.into()),
         }
     }
-    let new = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut open = fs::File::from(openat(directory, &file.path, new, Mode::RUSR | Mode::WUSR)?);
-    open.write_all(&file.content)?;
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let mut handle = fs::File::from(openat(directory, &file.path, flags, Mode::RUSR | Mode::WUSR)?);
+    handle.write_all(&file.content)?;
     if group.is_some() {
-        fchown(&open, None, group)?;
+        fchown(&handle, None, group)?;
     }
     if file.owner.is_some() {
-        match fchown(&open, file.owner, None) {
-            // Without root there may be no such user; the container's start says so.
+        match fchown(&handle, file.owner, None) {
+            // In rootless mode the UID may be unmapped. The container start reports that.
             Err(error) if error.kind() == ErrorKind::InvalidInput => {}
-            given => given?,
+            result => result?,
         }
     }
-    // After the change of owner, which may clear bits.
-    open.set_permissions(fs::Permissions::from_mode(mode(file, group)))
+    // Set the mode last, because `chown` may clear bits.
+    handle.set_permissions(fs::Permissions::from_mode(mode(file, group)))
 }
 
-fn first_parts(files: &[File]) -> BTreeSet<PathBuf> {
+fn top_level_entries(files: &[File]) -> BTreeSet<PathBuf> {
     files.iter().filter_map(|file| file.path.components().next()).map(|first| PathBuf::from(first.as_os_str())).collect()
 }
 
-/// A link for the first part of every path; links that lead nowhere any more go. What is no link is a mount point (`mount_points`).
-fn links(path: &Path, files: &[File]) -> io::Result<()> {
-    let wanted = first_parts(files);
-    for name in &wanted {
+/// Creates a symlink for each top-level entry and removes stale ones. Other entries are mount
+/// points (`mount_points`).
+fn sync_links(path: &Path, files: &[File]) -> io::Result<()> {
+    let desired = top_level_entries(files);
+    for name in &desired {
         match symlink(Path::new(DATA).join(name), path.join(name)) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
             outcome => outcome?,
@@ -184,7 +191,7 @@ fn links(path: &Path, files: &[File]) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         let name = PathBuf::from(entry.file_name());
-        if entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..") && !wanted.contains(&name) {
+        if entry.file_type()?.is_symlink() && !name.to_string_lossy().starts_with("..") && !desired.contains(&name) {
             remove(&path.join(&name))?;
         }
     }
@@ -193,7 +200,7 @@ fn links(path: &Path, files: &[File]) -> io::Result<()> {
 
 fn remove(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => remove_tree(path),
+        Ok(existing) if existing.is_dir() => remove_tree(path),
         Ok(_) => fs::remove_file(path),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -210,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_replace_each_other_as_a_whole() {
+    fn replaces_versions_atomically() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
         let names = || {
@@ -224,7 +231,7 @@ mod tests {
         assert_eq!((fs::read_to_string(path.join("a")).unwrap(), fs::read_to_string(path.join("d/b")).unwrap()), ("1".into(), "2".into()));
         assert_eq!(fs::metadata(path.join("a")).unwrap().permissions().mode() & 0o777, 0o440);
         assert_eq!(read(&path, "a").unwrap(), b"1");
-        // A reader inside the old version reads on while the new one comes.
+        // An open file keeps its old content across an update.
         let open = fs::File::open(path.join("a")).unwrap();
         write(&path, &[file("a", "1"), file("d/b", "2")], None).unwrap();
         assert_eq!(names(), "..1 ..data a d", "nothing changed");
@@ -237,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_write_is_done_again() {
+    fn recovers_from_interrupted_write() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("v");
         write(&path, &[file("a", "1")], None).unwrap();

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Container, FileKeySelector};
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
 use crate::host::disk;
-use crate::limits::ARGUMENTS_BYTES;
+use crate::limits::MAX_ARGUMENTS_BYTES;
 use crate::resolve::sources::FileKey;
 
 /// Returns the value of every `fileKeyRef` of the container whose file and key exist. `volumes` is
@@ -27,7 +27,7 @@ pub async fn read_values(container: &Container, volumes: PathBuf) -> Result<BTre
     if selectors.is_empty() {
         return Ok(BTreeMap::new());
     }
-    disk::work(move || read_selected(&selectors, &volumes)).await?
+    disk::run_blocking(move || read_selected(&selectors, &volumes)).await?
 }
 
 fn read_selected(selectors: &[FileKeySelector], volumes: &Path) -> Result<BTreeMap<FileKey, String>, String> {
@@ -35,16 +35,16 @@ fn read_selected(selectors: &[FileKeySelector], volumes: &Path) -> Result<BTreeM
     for selector in selectors {
         files.entry((&selector.volume_name, &selector.path)).or_default().push(selector);
     }
-    let (mut values, mut budget) = (BTreeMap::new(), ARGUMENTS_BYTES);
+    let (mut values, mut budget) = (BTreeMap::new(), MAX_ARGUMENTS_BYTES);
     for ((volume, path), selectors) in files {
-        let describe = |why: String| format!("failed to read env file {path:?} of volume {volume:?}: {why}");
+        let describe = |reason: String| format!("failed to read env file {path:?} of volume {volume:?}: {reason}");
         let bytes = match read_beneath(&volumes.join(volume), path, budget) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
             result => result.map_err(|error| describe(error.to_string()))?,
         };
         budget -= bytes.len();
         let text = String::from_utf8_lossy(&bytes);
-        let mut variables = parse(&text).map_err(|why| describe(why.to_owned()))?;
+        let mut variables = parse(&text).map_err(|reason| describe(reason.to_owned()))?;
         for selector in selectors {
             values.extend(variables.remove(selector.key.as_str()).map(|value| (FileKey::from(selector), value.to_owned())));
         }
@@ -63,7 +63,7 @@ fn read_beneath(volume: &Path, path: &str, max_bytes: usize) -> io::Result<Vec<u
     let mut bytes = Vec::new();
     File::open(format!("/proc/self/fd/{}", handle.as_raw_fd()))?.take(max_bytes as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > max_bytes {
-        return Err(io::Error::other(format!("the env files of one container exceed {ARGUMENTS_BYTES} bytes")));
+        return Err(io::Error::other(format!("the env files of one container exceed {MAX_ARGUMENTS_BYTES} bytes")));
     }
     Ok(bytes)
 }

@@ -1,7 +1,7 @@
-//! Places for volumes that are mounted within a volume from the API: that is read-only, so no runtime can make them.
+//! Creates mount points for volumes nested inside read-only API-backed volumes, where the runtime
+//! cannot create them.
 //!
-//! In: the mounts of one container, with their sources prepared. Out: empty directories and files. Never: anything in a volume that a
-//! container can write to, where a link might lead anywhere.
+//! Container-writable volumes are left alone, since their symlinks could point anywhere.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,48 +11,55 @@ use std::path::{Component, Path};
 use piecework_runtime::Mount;
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
-use super::atomic_writer::{create_placeholder, make_directory};
+use super::atomic_writer::{create_placeholder, create_directory};
 
-/// `files`: where the Pod's volumes from the API are.
-pub fn make(mounts: &[Mount], files: &Path) -> io::Result<()> {
-    // No runtime mounts at a longer path, and each of its parts would be compared with it.
-    let possible = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);
-    let by_target: BTreeMap<&Path, &Mount> = possible.map(|mount| (Path::new(&mount.target), mount)).collect();
+/// Creates the nested mount points for `mounts`. `files` is the root of the Pod's API-backed
+/// volumes.
+///
+/// # Errors
+///
+/// Fails if a directory or placeholder file cannot be created.
+pub fn create(mounts: &[Mount], files: &Path) -> io::Result<()> {
+    // Longer targets cannot be mounted, and searching their ancestors would be quadratic.
+    let mountable = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);
+    let by_target: BTreeMap<&Path, &Mount> = mountable.map(|mount| (Path::new(&mount.target), mount)).collect();
     for (target, inner) in &by_target {
-        let Some((above, outer)) = target.ancestors().skip(1).find_map(|above| by_target.get_key_value(above)) else { continue };
-        let Ok(way) = target.strip_prefix(above) else { continue };
-        let way = Path::new(outer.sub_path.as_deref().unwrap_or_default()).join(way);
-        let from_api = outer.of_pod && outer.source.starts_with(files);
-        if from_api && way.components().all(|part| matches!(part, Component::Normal(_))) {
-            make_place(&outer.source, &way, inner)?;
+        let Some((ancestor, outer)) = target.ancestors().skip(1).find_map(|ancestor| by_target.get_key_value(ancestor)) else { continue };
+        let Ok(relative) = target.strip_prefix(ancestor) else { continue };
+        let relative = Path::new(outer.sub_path.as_deref().unwrap_or_default()).join(relative);
+        let from_api = outer.pod_private && outer.source.starts_with(files);
+        if from_api && relative.components().all(|part| matches!(part, Component::Normal(_))) {
+            create_mount_point(&outer.source, &relative, inner)?;
         }
     }
     Ok(())
 }
 
-fn make_place(volume: &Path, way: &Path, inner: &Mount) -> io::Result<()> {
-    let (mut place, end) = (volume.to_owned(), volume.join(way));
-    for part in way {
-        place.push(part);
-        match fs::symlink_metadata(&place) {
-            Ok(found) if found.is_dir() => {}
-            // A directory of the items. As on a kubelet, the mount is lost when they change.
-            Ok(_) if place.is_dir() && fs::canonicalize(&place)?.starts_with(fs::canonicalize(volume)?) => {}
+fn create_mount_point(volume: &Path, relative: &Path, inner: &Mount) -> io::Result<()> {
+    let (mut current, end) = (volume.to_owned(), volume.join(relative));
+    for part in relative {
+        current.push(part);
+        match fs::symlink_metadata(&current) {
+            Ok(entry) if entry.is_dir() => {}
+            // A directory created from the volume's items. As on a kubelet, the mount is lost when
+            // they change.
+            Ok(_) if current.is_dir() && fs::canonicalize(&current)?.starts_with(fs::canonicalize(volume)?) => {}
             Ok(_) => break,
-            Err(_) if place == end && is_file(inner) => create_placeholder(&place)?,
-            Err(_) => make_directory(&place, None)?,
+            Err(_) if current == end && is_file(inner) => create_placeholder(&current)?,
+            Err(_) => create_directory(&current, None)?,
         }
     }
     Ok(())
 }
 
-/// A part that is not there yet becomes a directory. Containers may have put links into the volume, which must not tell of the machine.
+/// Returns `true` if the mount's source is not a directory; a missing subpath becomes one.
+/// Resolution stays beneath the volume, so that symlinks cannot probe the host.
 fn is_file(mount: &Mount) -> bool {
     let Some(part) = &mount.sub_path else { return !mount.source.is_dir() };
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let Ok(volume) = open(&mount.source, flags, Mode::empty()) else { return false };
-    let found = openat2(volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH).map(fs::File::from);
-    found.is_ok_and(|found| found.metadata().is_ok_and(|found| !found.is_dir()))
+    let entry = openat2(volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH).map(fs::File::from);
+    entry.is_ok_and(|entry| entry.metadata().is_ok_and(|entry| !entry.is_dir()))
 }
 
 #[cfg(test)]
@@ -63,7 +70,7 @@ mod tests {
     use crate::volumes::atomic_writer;
 
     #[test]
-    fn places_are_made_in_volumes_from_the_api_and_outlast_their_renewal() {
+    fn mount_points_in_api_volumes_survive_refresh() {
         let top = tempfile::tempdir().unwrap();
         let (files, scratch) = (top.path().join("files"), top.path().join("scratch"));
         let (config, secret) = (files.join("config"), files.join("secret"));
@@ -78,7 +85,7 @@ mod tests {
             source: source.into(),
             target: target.into(),
             sub_path: sub_path.map(str::to_owned),
-            of_pod: true,
+            pod_private: true,
             ..Mount::default()
         };
         let mounts = [
@@ -90,7 +97,7 @@ mod tests {
             mount(&secret, "/app/cache/deep/tls", None),
             mount(&secret, "/app/../out", None),
         ];
-        make(&mounts, &files).unwrap();
+        create(&mounts, &files).unwrap();
         assert_eq!(fs::read_to_string(config.join("key")).unwrap(), "1");
         write(&config, "2");
         assert!(config.join("cache/deep").is_dir() && config.join("password").is_file() && config.join("spy").is_dir());
@@ -103,9 +110,9 @@ mod tests {
         let config = files.path().join("config");
         let items = [File { path: "conf.d/key".into(), content: "1".into(), mode: 0o644, owner: None }];
         atomic_writer::write(&config, &items, None).unwrap();
-        let outer = Mount { source: config.clone(), target: "/app".into(), of_pod: true, ..Mount::default() };
+        let outer = Mount { source: config.clone(), target: "/app".into(), pod_private: true, ..Mount::default() };
         let inner = Mount { target: "/app/conf.d/copy".into(), sub_path: Some("conf.d/key".into()), ..outer.clone() };
-        make(&[outer, inner], files.path()).unwrap();
+        create(&[outer, inner], files.path()).unwrap();
         atomic_writer::write(&config, &items, None).unwrap();
         assert!(config.join("conf.d/copy").is_file());
     }

@@ -1,7 +1,5 @@
-//! Makes volumes on this machine before a container starts.
-//!
-//! In: preparations from `resolve::volumes`. Out: directories and files. Never: touches an emptyDir that was already made (a restarted
-//! container finds it as it left it).
+//! Sets up and removes volumes on the host. An existing `emptyDir` is left untouched, so its
+//! contents survive container restarts.
 
 use std::cmp::Reverse;
 use std::fs;
@@ -15,42 +13,46 @@ use piecework_fs::remove_tree;
 use piecework_runtime::mounts;
 
 use super::{atomic_writer, ownership};
-use crate::limits::{QUICK_FILE_BYTES, QUICK_FILES};
+use crate::limits::{MAX_INLINE_FILE_BYTES, MAX_INLINE_FILES};
 use crate::resolve::volumes::{File, HostPathKind, Preparation};
 
-/// With a group for volumes: new files belong to it.
+/// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
 pub(super) const GROUP_DIRECTORY_MODE: u32 = 0o2775;
 
-/// What is wrong with the directory of a `local` volume, in upstream's words.
-pub fn fault_of_local(preparation: &Preparation) -> Option<String> {
+/// Returns upstream's error message if a `local` volume's path is not a directory.
+pub fn local_volume_error(preparation: &Preparation) -> Option<String> {
     let (Preparation::Shared { path, kind: HostPathKind::Local, .. } | Preparation::HostPath { path, kind: HostPathKind::Local }) =
         preparation
     else {
         return None;
     };
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() => None,
+        Ok(existing) if existing.is_dir() => None,
         Ok(_) => Some(format!("path {path:?} is not a directory")),
         Err(_) => Some(format!("path {path:?} does not exist")),
     }
 }
 
-/// Makes one volume. The error text says what was wrong with which path.
+/// Sets up one volume.
+///
+/// # Errors
+///
+/// Returns a message with the path if a filesystem operation or the `hostPath` type check fails.
 pub fn prepare(preparation: &Preparation) -> Result<(), String> {
     match preparation {
         Preparation::EmptyDir { path, group, mode, memory } => {
-            empty_dir(path, *group, *mode, *memory).map_err(|error| format!("{}: {error}", path.display()))
+            create_empty_dir(path, *group, *mode, *memory).map_err(|error| format!("{}: {error}", path.display()))
         }
         Preparation::Files { path, files, group } => {
             atomic_writer::write(path, files, *group).map_err(|error| format!("{}: {error}", path.display()))
         }
         Preparation::Kept => Ok(()),
-        Preparation::HostPath { path, kind } => host_path(path, *kind),
+        Preparation::HostPath { path, kind } => prepare_host_path(path, *kind),
         Preparation::Shared { path, kind, group, on_mismatch } => {
-            host_path(path, *kind)?;
+            prepare_host_path(path, *kind)?;
             match group {
                 Some(group) => {
-                    ownership::give(path, *group, *on_mismatch).map_err(|error| format!("fsGroup of {}: {error}", path.display()))
+                    ownership::apply_fs_group(path, *group, *on_mismatch).map_err(|error| format!("fsGroup of {}: {error}", path.display()))
                 }
                 None => Ok(()),
             }
@@ -58,7 +60,7 @@ pub fn prepare(preparation: &Preparation) -> Result<(), String> {
     }
 }
 
-fn empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u64>) -> io::Result<()> {
+fn create_empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u64>) -> io::Result<()> {
     let mode = if group.is_some() { mode | 0o2070 } else { mode };
     let parent = path.parent().unwrap_or(Path::new("/"));
     fs::create_dir_all(parent)?;
@@ -69,102 +71,109 @@ fn empty_dir(path: &Path, group: Option<u32>, mode: u32, memory: Option<u64>) ->
         fs::create_dir_all(path)?;
         let options = format!("size={bytes},mode={mode:o},gid={}", group.unwrap_or(0));
         mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options.as_str()))?;
-        // What a container mounts in it can reach the others (`mountPropagation`), whatever the machine's own mounts are.
+        // Make the mount shared, so that `mountPropagation` works regardless of the host's setting.
         return Ok(mount(None::<&str>, path, None::<&str>, MsFlags::MS_SHARED, None::<&str>)?);
     }
     if path.exists() {
         return Ok(());
     }
-    // Under another name until it is complete: an agent that was stopped in the middle must not find half a volume.
-    let draft = path.with_file_name(format!("..{}", path.file_name().unwrap_or_default().to_string_lossy()));
-    fs::create_dir_all(&draft)?;
-    give_to_group(&draft, group)?;
-    // Set after creation: the umask of the agent must not narrow it, and a change of the group takes bits away.
-    fs::set_permissions(&draft, fs::Permissions::from_mode(mode))?;
-    fs::rename(&draft, path)
+    // Build it under a temporary name, so that a crash cannot leave a half-initialized volume.
+    let temp_dir = path.with_file_name(format!("..{}", path.file_name().unwrap_or_default().to_string_lossy()));
+    fs::create_dir_all(&temp_dir)?;
+    set_group(&temp_dir, group)?;
+    // Set the mode last: the umask would narrow it, and changing the group clears bits.
+    fs::set_permissions(&temp_dir, fs::Permissions::from_mode(mode))?;
+    fs::rename(&temp_dir, path)
 }
 
-/// Unmounts what is mounted on the path or below it, and removes it.
-fn release(path: &Path) -> io::Result<()> {
+/// Unmounts everything at or below `path` and removes it.
+fn unmount_and_remove(path: &Path) -> io::Result<()> {
     loop {
-        // Nothing here asks what is mounted: it may not answer.
+        // Avoid accessing mounted filesystems, which may hang.
         let error = match remove_tree(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => error,
             _ => return Ok(()),
         };
-        // A volume in memory, mostly: that is cheaper than the list of all mounts.
+        // Usually the path itself is a tmpfs, and trying that is cheaper than listing all mounts.
         if umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_err() && !unmount_below(path)? {
             return Err(error);
         }
     }
 }
 
-/// What a container mounts in a volume for others (`mountPropagation: Bidirectional`) stays on the machine when the container is killed.
-/// Nothing could remove the volume then, and the Pod would stay for ever. Out: whether there was something.
+/// Unmounts everything below `path` and returns `true` if anything was mounted. Mounts created with
+/// Bidirectional propagation outlive a killed container and would block the Pod's removal forever.
 fn unmount_below(path: &Path) -> io::Result<bool> {
-    // As the kernel has it, without links. The volume itself may not answer.
+    // The mount table has canonical paths. Resolve only the parent, since the volume itself may
+    // hang.
     let volume = fs::canonicalize(path.parent().unwrap_or(Path::new("/")))?.join(path.file_name().unwrap_or_default());
-    let mut places: Vec<PathBuf> = mounts::current()?.into_iter().map(|mount| mount.mount_point).collect();
-    places.retain(|place| place.starts_with(&volume));
-    // The innermost first: a path must not lead through what a mount has hidden until now.
-    places.sort_by_key(|place| Reverse(place.components().count()));
+    let mut mount_points: Vec<PathBuf> = mounts::current()?.into_iter().map(|mount| mount.mount_point).collect();
+    mount_points.retain(|mount_point| mount_point.starts_with(&volume));
+    // Unmount the innermost first, so that no path resolves through content that a mount was
+    // hiding.
+    mount_points.sort_by_key(|mount_point| Reverse(mount_point.components().count()));
     let mut unmounted = false;
-    for place in places {
-        unmounted |= umount2(&place, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok();
+    for mount_point in mount_points {
+        unmounted |= umount2(&mount_point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW).is_ok();
     }
     Ok(unmounted)
 }
 
-/// Removes all volumes of one Pod, those in memory too. A directory that isn't there is fine.
+/// Removes all volumes of one Pod, including tmpfs volumes. A missing directory is not an error.
+///
+/// # Errors
+///
+/// Fails if a volume cannot be unmounted or removed.
 pub fn remove_all(directory: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
     for entry in entries {
-        release(&entry?.path())?;
+        unmount_and_remove(&entry?.path())?;
     }
     fs::remove_dir(directory)
 }
 
-fn give_to_group(path: &Path, group: Option<u32>) -> io::Result<()> {
+fn set_group(path: &Path, group: Option<u32>) -> io::Result<()> {
     match group {
         Some(group) => std::os::unix::fs::chown(path, None, Some(group)),
         None => Ok(()),
     }
 }
 
-fn host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
-    let found = fs::metadata(path).map(|metadata| metadata.file_type());
-    // Upstream's words, also for what is not there at all.
-    let is = |check: fn(&fs::FileType) -> bool, what: &str| match &found {
+fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
+    let existing = fs::metadata(path).map(|metadata| metadata.file_type());
+    // Upstream uses this message for missing paths too.
+    let require = |check: fn(&fs::FileType) -> bool, description: &str| match &existing {
         Ok(file_type) if check(file_type) => Ok(()),
-        _ => Err(format!("hostPath type check failed: {} is not {what}", path.display())),
+        _ => Err(format!("hostPath type check failed: {} is not {description}", path.display())),
     };
-    let failed = |error: io::Error| format!("hostPath {}: {error}", path.display());
+    let describe = |error: io::Error| format!("hostPath {}: {error}", path.display());
     match kind {
-        HostPathKind::Unchecked if found.is_ok() => Ok(()),
+        HostPathKind::Unchecked if existing.is_ok() => Ok(()),
         // A bind mount needs something to bind; as container engines do, an absent path becomes a directory.
-        HostPathKind::Unchecked => fs::create_dir_all(path).map_err(failed),
-        HostPathKind::DirectoryOrCreate if found.is_err() => fs::create_dir_all(path).map_err(failed),
-        HostPathKind::DirectoryOrCreate | HostPathKind::Directory | HostPathKind::Local => is(fs::FileType::is_dir, "a directory"),
-        HostPathKind::FileOrCreate if found.is_err() => {
-            fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path).map(drop).map_err(failed)
+        HostPathKind::Unchecked => fs::create_dir_all(path).map_err(describe),
+        HostPathKind::DirectoryOrCreate if existing.is_err() => fs::create_dir_all(path).map_err(describe),
+        HostPathKind::DirectoryOrCreate | HostPathKind::Directory | HostPathKind::Local => require(fs::FileType::is_dir, "a directory"),
+        HostPathKind::FileOrCreate if existing.is_err() => {
+            fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path).map(drop).map_err(describe)
         }
-        HostPathKind::FileOrCreate | HostPathKind::File => is(fs::FileType::is_file, "a file"),
-        HostPathKind::Socket => is(FileTypeExt::is_socket, "a socket file"),
-        HostPathKind::CharDevice => is(FileTypeExt::is_char_device, "a character device"),
-        HostPathKind::BlockDevice => is(FileTypeExt::is_block_device, "a block device"),
+        HostPathKind::FileOrCreate | HostPathKind::File => require(fs::FileType::is_file, "a file"),
+        HostPathKind::Socket => require(FileTypeExt::is_socket, "a socket file"),
+        HostPathKind::CharDevice => require(FileTypeExt::is_char_device, "a character device"),
+        HostPathKind::BlockDevice => require(FileTypeExt::is_block_device, "a block device"),
     }
 }
 
-/// Whether to make these costs less than to hand them to another thread: a few small files in memory, as those of a ServiceAccount. They
-/// have to be all volumes of the Pod, or another container might hold its lock for long.
-pub fn is_quick(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool {
-    let is_small = |file: &File| file.content.len() <= QUICK_FILE_BYTES && file.path.components().count() == 1;
+/// Returns `true` if setup is cheaper inline than on another thread: a few small tmpfs files, such
+/// as a ServiceAccount's. This must be the Pod's only volume, or another container could hold the
+/// volume lock for long.
+pub fn can_run_inline(spec: &PodSpec, preparations: &[(String, Preparation)]) -> bool {
+    let is_small = |file: &File| file.content.len() <= MAX_INLINE_FILE_BYTES && file.path.components().count() == 1;
     match (spec.volumes.as_deref().unwrap_or_default(), preparations) {
         ([], []) => true,
-        ([_], [(_, Preparation::Files { files, .. })]) => files.len() <= QUICK_FILES && files.iter().all(is_small),
+        ([_], [(_, Preparation::Files { files, .. })]) => files.len() <= MAX_INLINE_FILES && files.iter().all(is_small),
         _ => false,
     }
 }
@@ -175,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_are_made_once() {
+    fn prepare_is_idempotent() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("u/v");
         let empty = Preparation::EmptyDir { path: path.clone(), group: None, mode: 0o777, memory: None };
@@ -189,24 +198,24 @@ mod tests {
         let file = |content: &str| File { path: "a/b".into(), content: content.into(), mode: 0o440, owner: None };
         prepare(&Preparation::Files { path: path.clone(), files: vec![file("1")], group: None }).unwrap();
         prepare(&Preparation::Files { path: path.clone(), files: vec![file("2")], group: None }).unwrap();
-        assert_eq!(fs::read_to_string(path.join("a/b")).unwrap(), "2", "files of the API follow it");
+        assert_eq!(fs::read_to_string(path.join("a/b")).unwrap(), "2", "API-backed files are updated");
         assert_eq!(fs::metadata(path.join("a/b")).unwrap().permissions().mode() & 0o7777, 0o440);
     }
 
     #[test]
     #[ignore = "requires root"]
-    fn volumes_in_memory_are_bounded_and_go() {
+    fn tmpfs_volumes_are_size_limited_and_removable() {
         let root = tempfile::tempdir().unwrap();
         let pod = root.path().join("u");
         let preparation = Preparation::EmptyDir { path: pod.join("v"), group: Some(1234), mode: 0o777, memory: Some(64 << 10) };
         prepare(&preparation).unwrap();
         prepare(&preparation).unwrap();
-        let found = fs::metadata(pod.join("v")).unwrap();
-        assert_eq!((found.mode() & 0o7777, found.gid()), (0o2777, 1234));
-        assert_ne!(found.dev(), fs::metadata(&pod).unwrap().dev());
+        let existing = fs::metadata(pod.join("v")).unwrap();
+        assert_eq!((existing.mode() & 0o7777, existing.gid()), (0o2777, 1234));
+        assert_ne!(existing.dev(), fs::metadata(&pod).unwrap().dev());
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let own = mounts.lines().find(|line| line.contains(pod.join("v").to_str().unwrap())).unwrap();
-        assert!(own.contains(" shared:"), "{own}");
+        let entry = mounts.lines().find(|line| line.contains(pod.join("v").to_str().unwrap())).unwrap();
+        assert!(entry.contains(" shared:"), "{entry}");
         assert_eq!(fs::write(pod.join("v/big"), vec![0; 128 << 10]).unwrap_err().raw_os_error(), Some(libc::ENOSPC));
         fs::create_dir(pod.join("plain")).unwrap();
         remove_all(&pod).unwrap();
@@ -216,7 +225,7 @@ mod tests {
 
     #[test]
     #[ignore = "requires root"]
-    fn what_a_container_has_left_mounted_keeps_no_pod() {
+    fn removal_unmounts_leftover_mounts() {
         let root = tempfile::tempdir().unwrap();
         let (pod, bucket) = (root.path().join("u"), root.path().join("bucket"));
         let volume = pod.join("v");
@@ -224,7 +233,7 @@ mod tests {
         fs::create_dir_all(volume.join("a/b")).unwrap();
         fs::create_dir(&bucket).unwrap();
         fs::write(bucket.join("kept"), "x").unwrap();
-        // Of the same filesystem, then another one over everything.
+        // A bind mount from the same filesystem, then a tmpfs on top of it.
         mount(Some(&bucket), &volume.join("a/b"), None::<&str>, MsFlags::MS_BIND, None::<&str>).unwrap();
         mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         remove_all(&pod).unwrap();
@@ -232,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn host_paths_are_what_they_should_be() {
+    fn checks_host_path_types() {
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join("file");
         fs::write(&file, "").unwrap();
@@ -249,29 +258,29 @@ mod tests {
             ("new/dir", HostPathKind::DirectoryOrCreate, true),
             ("unchecked", HostPathKind::Unchecked, true),
         ];
-        for (name, kind, works) in cases {
+        for (name, kind, succeeds) in cases {
             let path = root.path().join(name);
-            assert_eq!(prepare(&Preparation::HostPath { path: path.clone(), kind }).is_ok(), works, "{name} {kind:?}");
-            assert_eq!(path.exists(), works || name == "file", "{name} {kind:?}");
+            assert_eq!(prepare(&Preparation::HostPath { path: path.clone(), kind }).is_ok(), succeeds, "{name} {kind:?}");
+            assert_eq!(path.exists(), succeeds || name == "file", "{name} {kind:?}");
         }
     }
 
     #[test]
-    fn nobody_makes_the_directory_of_a_local_volume() {
+    fn local_volume_directory_must_exist() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("disk");
-        let fault = |kind: HostPathKind| {
+        let error_for = |kind: HostPathKind| {
             let shared = Preparation::Shared { path: path.clone(), kind, group: None, on_mismatch: false };
-            let faults = [shared, Preparation::HostPath { path: path.clone(), kind }].map(|preparation| fault_of_local(&preparation));
-            assert_eq!(faults[0], faults[1]);
-            faults[0].clone().map(|text| text.replace(root.path().to_str().unwrap(), ""))
+            let errors = [shared, Preparation::HostPath { path: path.clone(), kind }].map(|preparation| local_volume_error(&preparation));
+            assert_eq!(errors[0], errors[1]);
+            errors[0].clone().map(|text| text.replace(root.path().to_str().unwrap(), ""))
         };
-        assert_eq!(fault(HostPathKind::Directory), None, "that of a hostPath has other words");
-        assert_eq!(fault(HostPathKind::Local).unwrap(), "path \"/disk\" does not exist");
+        assert_eq!(error_for(HostPathKind::Directory), None, "a hostPath uses a different message");
+        assert_eq!(error_for(HostPathKind::Local).unwrap(), "path \"/disk\" does not exist");
         fs::write(&path, "").unwrap();
-        assert_eq!(fault(HostPathKind::Local).unwrap(), "path \"/disk\" is not a directory");
+        assert_eq!(error_for(HostPathKind::Local).unwrap(), "path \"/disk\" is not a directory");
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
-        assert_eq!(fault(HostPathKind::Local), None);
+        assert_eq!(error_for(HostPathKind::Local), None);
     }
 }

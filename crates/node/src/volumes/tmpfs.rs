@@ -1,8 +1,8 @@
-//! A filesystem in memory for volumes whose content the API's objects say: ConfigMaps, Secrets, tokens, fields of the Pod.
+//! The shared tmpfs for ConfigMap, Secret, token and downward API volumes, which keeps secrets off
+//! the disk as upstream does.
 //!
-//! In: the directory that it lies on. Out: mounted while a Pod has such a volume, or one is spare. Never: a Secret or token on disk (as
-//! upstream's nodes have it); a mount that an idle agent, or one that was killed while idle, leaves behind. Nothing of it is needed after a
-//! reboot: no container is left then.
+//! It is mounted only while a Pod or the token pool uses it, so an idle agent leaves no mount
+//! behind. Its contents need not survive a reboot.
 
 use std::fs;
 use std::io;
@@ -16,82 +16,98 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use super::setup;
 use crate::host::disk;
 
-/// Cheap to clone; all clones are the same filesystem.
+/// A handle to the shared tmpfs. Clones refer to the same filesystem.
 #[derive(Debug, Clone)]
-pub struct Memory {
+pub struct Tmpfs {
     directory: PathBuf,
-    /// False: a plain directory, for agents without the right to mount or without real containers.
-    mounts: bool,
-    /// Held while the filesystem comes or goes, and while a Pod's directory is made in it.
-    coming_and_going: Arc<Mutex<()>>,
+    /// If `false`, a plain directory is used instead, for agents that cannot mount or run no real
+    /// containers.
+    enabled: bool,
+    /// Serializes mounting, unmounting and the creation of Pod directories.
+    mount_lock: Arc<Mutex<()>>,
 }
 
-impl Memory {
-    pub fn new(directory: PathBuf, mounts: bool) -> Self {
-        Memory { directory, mounts, coming_and_going: Arc::default() }
+impl Tmpfs {
+    pub fn new(directory: PathBuf, enabled: bool) -> Self {
+        Tmpfs { directory, enabled, mount_lock: Arc::default() }
     }
 
-    /// Whether `open` would neither mount anything now, nor wait for who takes the filesystem away.
+    /// Returns `true` if `create_pod_dir` would neither mount nor wait for an unmount.
     pub fn is_ready(&self) -> bool {
-        !self.mounts || (self.coming_and_going.try_lock().is_ok() && self.mounted().unwrap_or(false))
+        !self.enabled || (self.mount_lock.try_lock().is_ok() && self.is_mounted().unwrap_or(false))
     }
 
-    /// Makes the directory of one Pod. The error text says what was wrong.
-    pub fn open(&self, pod: &Path) -> Result<(), String> {
-        let _alone = self.hold();
+    /// Creates a Pod's directory, mounting the tmpfs if needed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if mounting or creating the directory fails.
+    pub fn create_pod_dir(&self, pod: &Path) -> Result<(), String> {
+        let _guard = self.lock();
         self.mount_once().and_then(|()| fs::create_dir_all(pod)).map_err(|error| format!("{}: {error}", pod.display()))
     }
 
-    /// Removes the directory of one Pod; one that isn't there is fine. Out: whether it was the last one, and the filesystem may go.
+    /// Removes a Pod's directory if it exists. Returns `true` if the tmpfs is now empty and can be
+    /// unmounted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory cannot be removed.
     pub fn remove(&self, pod: &Path) -> io::Result<bool> {
-        // At one go, unless a container has left a mount there.
+        // The fast path fails if a container left a mount behind.
         if piecework_fs::remove_tree(pod).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
             setup::remove_all(pod)?;
         }
-        Ok(self.mounts && fs::read_dir(&self.directory).is_ok_and(|mut left| left.next().is_none()))
+        Ok(self.enabled && fs::read_dir(&self.directory).is_ok_and(|mut entries| entries.next().is_none()))
     }
 
-    /// Takes the filesystem away if no Pod has a directory in it. This may wait for the kernel.
-    pub fn close_empty(&self) -> io::Result<()> {
-        let _alone = self.hold();
-        if !self.mounted()? || fs::read_dir(&self.directory)?.next().is_some() {
+    /// Unmounts the tmpfs if it is empty. May block in the kernel.
+    ///
+    /// # Errors
+    ///
+    /// Fails on I/O errors other than `EBUSY`.
+    pub fn unmount_if_empty(&self) -> io::Result<()> {
+        let _guard = self.lock();
+        if !self.is_mounted()? || fs::read_dir(&self.directory)?.next().is_some() {
             return Ok(());
         }
         match umount2(&self.directory, MntFlags::empty()) {
-            // Somebody looks at it: the next one to go tries again.
+            // Still in use; the next removal retries.
             Err(Errno::EBUSY) => Ok(()),
             result => result.map_err(io::Error::from),
         }
     }
 
-    /// The same on another thread, for who can do nothing about a failure: the next Pod that goes tries again.
-    pub async fn close_if_empty(&self) {
-        if self.mounts {
-            let memory = self.clone();
-            let _ = disk::work(move || memory.close_empty()).await;
+    /// Runs [`Self::unmount_if_empty`] on a blocking thread. Errors are ignored because the next
+    /// removal retries.
+    pub async fn try_unmount(&self) {
+        if self.enabled {
+            let tmpfs = self.clone();
+            let _ = disk::run_blocking(move || tmpfs.unmount_if_empty()).await;
         }
     }
 
-    /// Meanwhile the filesystem neither comes nor goes.
-    pub fn hold(&self) -> MutexGuard<'_, ()> {
-        self.coming_and_going.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Prevents mounting and unmounting while the guard is held.
+    pub fn lock(&self) -> MutexGuard<'_, ()> {
+        self.mount_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn mount_once(&self) -> io::Result<()> {
-        if !self.mounts || self.mounted()? {
+        if !self.enabled || self.is_mounted()? {
             return Ok(());
         }
         fs::create_dir_all(&self.directory)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        // With the kernel's own size, half of the machine's memory: a Pod that fills what all share keeps the others from starting.
+        // Keep the kernel's default size, half of RAM: if one Pod filled the shared tmpfs, no other
+        // could start.
         Ok(mount(Some("tmpfs"), &self.directory, Some("tmpfs"), flags, Some("mode=755"))?)
     }
 
-    fn mounted(&self) -> io::Result<bool> {
-        let above = self.directory.parent().unwrap_or(&self.directory);
+    fn is_mounted(&self) -> io::Result<bool> {
+        let parent = self.directory.parent().unwrap_or(&self.directory);
         match fs::metadata(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            found => Ok(found?.dev() != fs::metadata(above)?.dev()),
+            metadata => Ok(metadata?.dev() != fs::metadata(parent)?.dev()),
         }
     }
 }
@@ -103,26 +119,26 @@ mod tests {
 
     #[test]
     #[ignore = "requires root"]
-    fn comes_with_the_first_pod_and_goes_with_the_last() {
+    fn mounts_for_first_pod_and_unmounts_after_last() {
         let root = tempfile::tempdir().unwrap();
-        let memory = Memory::new(root.path().join("memory"), true);
+        let tmpfs = Tmpfs::new(root.path().join("memory"), true);
         let (one, two) = (root.path().join("memory/one"), root.path().join("memory/two"));
-        memory.close_empty().unwrap();
-        memory.open(&one).unwrap();
-        memory.open(&two).unwrap();
-        assert!(memory.mounted().unwrap());
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
-        let own = mounts.lines().find(|line| line.contains(root.path().join("memory").to_str().unwrap())).unwrap();
-        assert!(!own.contains("size="), "{own}");
+        tmpfs.unmount_if_empty().unwrap();
+        tmpfs.create_pod_dir(&one).unwrap();
+        tmpfs.create_pod_dir(&two).unwrap();
+        assert!(tmpfs.is_mounted().unwrap());
+        let mount_info = fs::read_to_string("/proc/self/mountinfo").unwrap();
+        let entry = mount_info.lines().find(|line| line.contains(root.path().join("memory").to_str().unwrap())).unwrap();
+        assert!(!entry.contains("size="), "{entry}");
         fs::create_dir(one.join("volume")).unwrap();
         fs::write(one.join("volume/file"), "x").unwrap();
-        assert!(!memory.remove(&one).unwrap());
-        memory.close_empty().unwrap();
-        assert!(memory.mounted().unwrap() && !one.exists() && two.exists());
-        assert!(memory.remove(&two).unwrap());
-        memory.close_empty().unwrap();
-        assert!(memory.remove(&two).unwrap());
-        memory.close_empty().unwrap();
-        assert!(!memory.mounted().unwrap());
+        assert!(!tmpfs.remove(&one).unwrap());
+        tmpfs.unmount_if_empty().unwrap();
+        assert!(tmpfs.is_mounted().unwrap() && !one.exists() && two.exists());
+        assert!(tmpfs.remove(&two).unwrap());
+        tmpfs.unmount_if_empty().unwrap();
+        assert!(tmpfs.remove(&two).unwrap());
+        tmpfs.unmount_if_empty().unwrap();
+        assert!(!tmpfs.is_mounted().unwrap());
     }
 }

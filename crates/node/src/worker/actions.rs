@@ -1,7 +1,7 @@
-//! Begins what `step` asked for.
+//! Starts the actions that `step` returns, without blocking.
 //!
-//! In: actions. Out: tasks, each marked in `Observed` before it begins; their results come to `take`. What is known at once needs no task.
-//! Never: waits.
+//! Each action is marked in `Observed` before it starts, and its result goes to
+//! `Worker::handle_completion`. Work that completes immediately is not spawned as a task.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use std::time::Duration;
 use futures::FutureExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
-use piecework_client::clock_jump::CLOCK_LOOK_PERIOD;
-use piecework_client::error_log::plain;
+use piecework_client::clock_jump::CLOCK_CHECK_INTERVAL;
+use piecework_client::error_log::format_api_error;
 use piecework_runtime::Error;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::Worker;
-use super::completions::{Done, Write};
-use super::start::{self, Circumstances, Target};
+use super::completions::{Completion, Write};
+use super::start::{self, StartParams, Target};
 use super::{api_writes, exit, image_pull, sandbox, volume_refresh};
 use crate::context::events;
 use crate::images::stop_signal::{self, SIGKILL};
-use crate::limits::END_SHOWN_PATIENCE;
-use crate::pod::attempt::{AttemptState, Hook};
+use crate::limits::TERMINAL_STATUS_WATCH_TIMEOUT;
+use crate::pod::attempt::{AttemptState, HookState};
 use crate::pod::forced_restart::ForcedRestart;
-use crate::pod::observed::{Observation, Sandbox, Volumes};
-use crate::pod::outcome::{self, Stop};
-use crate::pod::probe::{Answer, may_fail};
+use crate::pod::observed::{Observation, Sandbox, VolumeState};
+use crate::pod::outcome::{self, StopReason};
+use crate::pod::probe::{ProbeResult, may_fail};
 use crate::pod::record::Record;
 use crate::pod::spec;
 use crate::pod::step::PodAction;
@@ -37,14 +37,14 @@ use crate::resolve::container::container_id;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Signal {
-    /// SIGTERM, or the container's or image's own.
-    Polite,
+    /// SIGTERM, unless the container or image overrides it.
+    Stop,
     Kill,
 }
 
 impl Worker {
-    /// Out: `wake`, if the action is to look again at some time.
-    pub(super) fn begin(
+    /// Starts one action. `WakeAt` only sets `wake`.
+    pub(super) fn start_action(
         &mut self,
         action: PodAction,
         pod: Option<&Arc<Pod>>,
@@ -57,63 +57,63 @@ impl Worker {
         match (action, pod.cloned()) {
             (PodAction::WakeAt(time), _) => {
                 let wait = Duration::try_from(time.duration_since(now)).unwrap_or_default();
-                // Timers stand still while the machine sleeps, and know nothing of a clock that is set.
-                *wake = Some(instant + wait.min(CLOCK_LOOK_PERIOD));
+                // Cap the wait, because timers pause during suspend and ignore wall clock changes.
+                *wake = Some(instant + wait.min(CLOCK_CHECK_INTERVAL));
             }
             (PodAction::CreateSandbox, Some(pod)) => {
                 if pod.spec.as_ref().is_some_and(|pod_spec| !spec::init_containers(pod_spec).is_empty()) && !self.checkpoint() {
                     return;
                 }
-                self.earlier_address = self.address();
+                self.previous_address = self.address();
                 self.observed.apply(Observation::SandboxCreating);
-                let withdrawal = self.withdrawal.clone();
-                self.make(async move { sandbox::create(&context, &pod, &withdrawal).await });
+                let cancellation = self.cancellation.clone();
+                self.spawn_critical(async move { sandbox::create(&context, &pod, &cancellation).await });
             }
             (PodAction::PullImage { container }, Some(pod)) => {
-                let Some((specification, _)) = self.described(&pod, &container) else { return };
+                let Some((container_spec, _)) = self.container_and_target(&pod, &container) else { return };
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
-                    async move { image_pull::ensure(&context, &pod, &specification).await },
+                    async move { image_pull::ensure(&context, &pod, &container_spec).await },
                     &mut self.pulling,
-                    &mut self.at_once,
+                    &mut self.ready,
                 );
             }
             (PodAction::StartContainer { container, attempt }, Some(pod)) => {
-                let Some((specification, target)) = self.described(&pod, &container) else { return };
+                let Some((container_spec, target)) = self.container_and_target(&pod, &container) else { return };
                 let id = container_id(&uid, &container, attempt);
                 self.observed.apply(Observation::Starting { container, attempt, id });
-                let (volumes, withdrawal) = (Arc::clone(&self.volumes), self.withdrawal.clone());
-                let circumstances = Circumstances { pod_ip: Some(self.address()), target, volumes, withdrawal };
-                self.make(async move { start::start(&context, &pod, &specification, attempt, circumstances).await });
+                let (volumes, cancellation) = (Arc::clone(&self.volumes), self.cancellation.clone());
+                let params = StartParams { pod_ip: Some(self.address()), target, volumes, cancellation };
+                self.spawn_critical(async move { start::start(&context, &pod, &container_spec, attempt, params).await });
             }
             (PodAction::RunPostStart { container, attempt, id }, Some(pod)) => {
-                let Some(specification) = spec::find_container(&pod, &container).cloned() else { return };
-                self.observed.apply(Observation::PostStart { container: container.clone(), attempt, hook: Hook::Running });
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
+                self.observed.apply(Observation::PostStart { container: container.clone(), attempt, hook: HookState::Running });
                 let address = self.address();
-                self.begin_abortable(async move {
-                    let hook = hook::post_start(&context, &pod, &specification, &id, &address).await;
+                self.spawn_abortable(async move {
+                    let hook = hook::post_start(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PostStart { container, attempt, hook }
                 });
             }
             (PodAction::Probe { container, attempt, id, kind }, Some(pod)) => {
-                let Some(specification) = spec::find_container(&pod, &container).cloned() else { return };
-                let known = self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt));
-                let may_fail = known.is_none_or(|known| may_fail(&specification, known, kind, now));
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
+                let state = self.observed.containers.get(&container).and_then(|state| state.attempts.get(&attempt));
+                let may_fail = state.is_none_or(|state| may_fail(&container_spec, state, kind, now));
                 self.observed.apply(Observation::ProbeBegan { container, attempt, kind, at: now });
                 let address = self.address();
-                self.begin_abortable(async move {
-                    let mut probed = prober::probe(&context, &pod, &specification, attempt, &id, kind, &address).await;
-                    if let (Observation::Probed { answer: answer @ Answer::Failure, .. }, false) = (&mut probed, may_fail) {
-                        *answer = Answer::Unknown;
+                self.spawn_abortable(async move {
+                    let mut probed = prober::probe(&context, &pod, &container_spec, attempt, &id, kind, &address).await;
+                    if let (Observation::Probed { result: result @ ProbeResult::Failure, .. }, false) = (&mut probed, may_fail) {
+                        *result = ProbeResult::Unknown;
                     }
                     probed
                 });
             }
             (PodAction::BeginStop, pod) => {
-                if let Some(pod) = pod.filter(|pod| outcome::stop(pod, &self.observed, now) == Some(Stop::Deadline)) {
+                if let Some(pod) = pod.filter(|pod| outcome::stop_reason(pod, &self.observed, now) == Some(StopReason::Deadline)) {
                     events::past_deadline(&context, &pod);
-                    if pod.spec.as_ref().and_then(|pod_spec| outcome::natural_ending(pod_spec, &self.observed)).is_none() {
-                        self.observed.apply(Observation::CutShort);
+                    if pod.spec.as_ref().and_then(|pod_spec| outcome::natural_outcome(pod_spec, &self.observed)).is_none() {
+                        self.observed.apply(Observation::DeadlineExceeded);
                     }
                 }
                 self.observed.apply(Observation::StopBegan { at: now });
@@ -121,41 +121,41 @@ impl Worker {
             (PodAction::RestartAll, pod) => {
                 for container in pod.iter().filter_map(|pod| pod.spec.as_ref()).flat_map(spec::all_containers) {
                     let forced = Observation::RestartForced { container: container.name.clone(), cause: ForcedRestart::AllContainers };
-                    self.at_once.push(Done::Observed(forced));
+                    self.ready.push(Completion::Observed(forced));
                 }
             }
             (PodAction::EndGraceAt(at), _) => self.observed.apply(Observation::GraceEnds { at }),
-            (PodAction::BeginTermination { container, attempt, own_grace_seconds, why }, pod) => {
+            (PodAction::BeginTermination { container, attempt, own_grace_seconds, reason }, pod) => {
                 if let Some(pod) = pod {
-                    events::killing(&context, &pod, &container, why);
+                    events::killing(&context, &pod, &container, reason);
                 }
                 self.observed.apply(Observation::TerminationBegan { container, attempt, own_grace_seconds, at: now });
             }
             (PodAction::RunPreStop { container, attempt, id }, Some(pod)) => {
-                let Some(specification) = spec::find_container(&pod, &container).cloned() else { return };
-                self.observed.apply(Observation::PreStop { container: container.clone(), attempt, hook: Hook::Running });
+                let Some(container_spec) = spec::find_container(&pod, &container).cloned() else { return };
+                self.observed.apply(Observation::PreStop { container: container.clone(), attempt, hook: HookState::Running });
                 let address = self.address();
-                self.begin_abortable(async move {
-                    let hook = hook::pre_stop(&context, &pod, &specification, &id, &address).await;
+                self.spawn_abortable(async move {
+                    let hook = hook::pre_stop(&context, &pod, &container_spec, &id, &address).await;
                     Observation::PreStop { container, attempt, hook }
                 });
             }
-            (PodAction::Terminate { container, attempt, id }, _) => self.send_signal(Signal::Polite, container, attempt, id, instant),
+            (PodAction::Terminate { container, attempt, id }, _) => self.send_signal(Signal::Stop, container, attempt, id, instant),
             (PodAction::Kill { container, attempt, id }, _) => self.send_signal(Signal::Kill, container, attempt, id, instant),
             (PodAction::RemoveVolumes, _) => {
-                self.observed.apply(Observation::Volumes(Volumes::Removing));
-                self.make(async move { sandbox::remove_volumes(&context, &uid).await });
+                self.observed.apply(Observation::Volumes(VolumeState::Removing));
+                self.spawn_critical(async move { sandbox::remove_volumes(&context, &uid).await });
             }
             (PodAction::RemoveSandbox, _) => {
                 self.observed.apply(Observation::SandboxRemoving);
-                let token = self.volumes.end();
-                self.make(async move { sandbox::remove(&context, &uid, token).await });
+                let token = self.volumes.mark_removed();
+                self.spawn_critical(async move { sandbox::remove(&context, &uid, token).await });
             }
             (PodAction::Discard, _) => {
-                // Marked at once: `step` must not ask again while it runs, and `run` waits for what is being made.
+                // Mark it now so that `step` does not repeat it. `run` still waits for the task.
                 self.observed.apply(Observation::Discarded);
                 let logs = self.desired.last_seen().map(|pod| context.paths.pod_logs(pod));
-                self.make(async move { sandbox::discard(&context, &uid, logs).await });
+                self.spawn_critical(async move { sandbox::discard(&context, &uid, logs).await });
             }
             (PodAction::UpdateStatus(status), Some(pod)) => self.write_status(pod, status, instant),
             (PodAction::FinalDelete, Some(pod)) => {
@@ -163,14 +163,15 @@ impl Worker {
                     return;
                 }
                 self.delete.begin();
-                self.waiting.spawn(async move {
+                self.abortable.spawn(async move {
                     match api_writes::final_delete(&context, &pod).await {
-                        Ok(()) => Done::Observed(Observation::FinalDeleteDone),
-                        Err(error) => Done::Failed(Write::Delete, plain(&error)),
+                        Ok(()) => Completion::Observed(Observation::FinalDeleteDone),
+                        Err(error) => Completion::Failed(Write::Delete, format_api_error(&error)),
                     }
                 });
             }
-            // The Pod is gone, and with it whatever else was asked for: `step` then asks for the end of its containers and of what is left.
+            // The remaining actions need the Pod object, which is gone. `step` plans the cleanup
+            // instead.
             (_, None) => {}
         }
     }
@@ -180,30 +181,31 @@ impl Worker {
     /// A failed write does not hold up the Pod.
     fn checkpoint(&mut self) -> bool {
         self.observed.apply(Observation::Checkpoint);
-        Record::of(&self.observed) == self.saved || self.save.opens_at().is_some()
+        Record::from_observed(&self.observed) == self.saved || self.save.opens_at().is_some()
     }
 
-    /// The container, and whose processes it is to see if not only its own.
-    pub(super) fn described(&self, pod: &Pod, name: &str) -> Option<(Container, Option<Target>)> {
+    /// Returns the container's spec and, for an ephemeral container, the target whose PID namespace
+    /// it joins.
+    pub(super) fn container_and_target(&self, pod: &Pod, name: &str) -> Option<(Container, Option<Target>)> {
         if let Some(container) = spec::find_container(pod, name) {
             return Some((container.clone(), None));
         }
         let (container, target) = spec::ephemeral_containers(pod.spec.as_ref()?).find(|(container, _)| container.name == name)?;
         let target = target.map(|name| Target {
             name: name.to_owned(),
-            id: self.observed.containers.get(name).and_then(|known| known.running()).map(|(_, attempt)| attempt.id.clone()),
+            id: self.observed.containers.get(name).and_then(|state| state.running()).map(|(_, attempt)| attempt.id.clone()),
         });
         Some((container, target))
     }
 
-    /// Begins what must not be cut off half-way when the agent stops.
-    fn make(&mut self, work: impl Future<Output = Observation> + Send + 'static) {
-        spawn_unless_ready(work, &mut self.making, &mut self.at_once);
+    /// Starts work that must run to completion even if the agent stops.
+    fn spawn_critical(&mut self, work: impl Future<Output = Observation> + Send + 'static) {
+        spawn_unless_ready(work, &mut self.critical, &mut self.ready);
     }
 
-    /// Begins what may be cut off when the agent stops.
-    fn begin_abortable(&mut self, work: impl Future<Output = Observation> + Send + 'static) {
-        spawn_unless_ready(work, &mut self.waiting, &mut self.at_once);
+    /// Starts work that may be aborted when the agent stops.
+    fn spawn_abortable(&mut self, work: impl Future<Output = Observation> + Send + 'static) {
+        spawn_unless_ready(work, &mut self.abortable, &mut self.ready);
     }
 
     fn write_status(&mut self, pod: Arc<Pod>, status: Box<PodStatus>, instant: Instant) {
@@ -213,59 +215,60 @@ impl Worker {
         self.status_delay.end();
         self.status.begin();
         let (context, mut updates) = (Arc::clone(&self.context), self.updates.clone());
-        self.waiting.spawn(async move {
+        self.abortable.spawn(async move {
             let written = api_writes::write_status(&context, &pod, &status).await;
             if written.is_ok() && matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-                let shown = updates.wait_for(|shown| shown.as_deref().is_none_or(spec::has_ended));
-                let _ = tokio::time::timeout(END_SHOWN_PATIENCE, shown).await;
+                let watched = updates.wait_for(|watched| watched.as_deref().is_none_or(spec::has_terminated));
+                let _ = tokio::time::timeout(TERMINAL_STATUS_WATCH_TIMEOUT, watched).await;
             }
-            Done::StatusWritten(pod, Box::new((*status, written)))
+            Completion::StatusWritten(pod, Box::new((*status, written)))
         });
     }
 
-    /// Where the Pod's containers are reached from this machine.
+    /// Returns the address at which the host reaches the Pod.
     fn address(&self) -> String {
         match &self.observed.sandbox {
             Sandbox::Ready { ip, .. } => ip.clone().unwrap_or_else(|| self.observed.host_ip.to_string()),
-            // Containers run on while it is confirmed. Their probes must not go to the machine meanwhile.
-            _ => self.earlier_address.clone(),
+            // Containers keep running while the sandbox is verified, and their probes must not go
+            // to the host.
+            _ => self.previous_address.clone(),
         }
     }
 
-    /// Nothing happens while the signal is under way, or has to wait after a failure.
+    /// Sends a signal, unless it is already in flight or in backoff.
     fn send_signal(&mut self, signal: Signal, container: String, attempt: u32, id: String, instant: Instant) {
-        if self.signal.waits(instant) || !self.signalled.insert((id.clone(), signal)) {
+        if self.signal.is_backing_off(instant) || !self.signalled.insert((id.clone(), signal)) {
             return;
         }
         let context = Arc::clone(&self.context);
-        let specification = self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
+        let container_spec = self.desired.last_seen().and_then(|pod| spec::find_container(pod, &container)).cloned();
         let kill = signal == Signal::Kill;
         if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
             let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
-            self.waiting.spawn(async move {
-                exit::after_kill(&context, &pod, &container, &id).await;
-                Done::Nothing
+            self.abortable.spawn(async move {
+                exit::warn_if_unkillable(&context, &pod, &container, &id).await;
+                Completion::Nothing
             });
         }
         let image =
-            self.observed.containers.get(&container).and_then(|known| known.attempts.get(&attempt)).map(|known| known.image.clone());
-        self.making.spawn(async move {
-            let signal = if kill { SIGKILL } else { stop_signal::polite(&context.images, specification.as_ref(), image.as_deref()).await };
+            self.observed.containers.get(&container).and_then(|state| state.attempts.get(&attempt)).map(|state| state.image.clone());
+        self.critical.spawn(async move {
+            let signal = if kill { SIGKILL } else { stop_signal::resolve(&context.images, container_spec.as_ref(), image.as_deref()).await };
             let at = context.clock.now();
             let sent = match context.runtime.signal_container(&id, signal).await {
-                // Whoever waits for it learns how it ended.
+                // The task that waits for the container reports its exit.
                 Err(Error::NotFound(_)) => Ok(()),
                 other => other,
             };
             match sent {
-                Ok(()) if kill => Done::Observed(Observation::KillSent { container, attempt, at }),
-                Ok(()) => Done::Observed(Observation::TerminateSent { container, attempt, at }),
-                Err(error) => Done::Failed(Write::Signal, error.to_string()),
+                Ok(()) if kill => Completion::Observed(Observation::KillSent { container, attempt, at }),
+                Ok(()) => Completion::Observed(Observation::TerminateSent { container, attempt, at }),
+                Err(error) => Completion::Failed(Write::Signal, error.to_string()),
             }
         });
     }
 
-    /// Keeps on disk what a later agent could not know otherwise. With the sandbox it goes.
+    /// Writes the Pod's record if it changed. The record is removed together with the sandbox.
     pub(super) fn save(&mut self, instant: Instant) {
         if !self.save.is_open(instant)
             || self.observed.discarded
@@ -273,62 +276,63 @@ impl Worker {
         {
             return;
         }
-        let record = Record::of(&self.observed);
+        let record = Record::from_observed(&self.observed);
         if record == self.saved {
             return;
         }
         self.save.begin();
         let (context, uid) = (Arc::clone(&self.context), self.uid.clone());
-        self.making.spawn(async move { Done::Saved(records::save(&context.paths, &uid, &record).await.then_some(record)) });
+        self.critical.spawn(async move { Completion::Saved(records::save(&context.paths, &uid, &record).await.then_some(record)) });
     }
 
-    /// Every running attempt is waited for, once.
-    pub(super) fn follow_running(&mut self, pod: Option<&Arc<Pod>>) {
-        // A container may be started again for years.
+    /// Ensures that each running attempt has exactly one task waiting for its exit.
+    pub(super) fn watch_exits(&mut self, pod: Option<&Arc<Pod>>) {
+        // Prune finished attempts, since a container may keep restarting for years.
         let is_live = |id: &String| self.observed.live().any(|(_, _, attempt)| attempt.id == *id);
-        self.followed.retain(is_live);
+        self.watched_exits.retain(is_live);
         self.signalled.retain(|(id, _)| is_live(id));
         let running: Vec<(String, u32, String, String, String)> = self
             .observed
             .live()
             .filter(|(_, _, attempt)| attempt.running_since().is_some())
-            .filter(|(_, _, attempt)| !self.followed.contains(&attempt.id))
+            .filter(|(_, _, attempt)| !self.watched_exits.contains(&attempt.id))
             .map(|(name, number, attempt)| (name.to_owned(), number, attempt.id.clone(), attempt.image.clone(), attempt.image_id.clone()))
             .collect();
         for (container, attempt, id, image, image_id) in running {
-            self.followed.insert(id.clone());
+            self.watched_exits.insert(id.clone());
             let context = Arc::clone(&self.context);
-            let specification = pod.and_then(|pod| self.described(pod, &container)).map(|(container, _)| container);
+            let container_spec = pod.and_then(|pod| self.container_and_target(pod, &container)).map(|(container, _)| container);
             let log = pod.map(|pod| context.paths.log(pod, &container, attempt)).unwrap_or_default();
-            self.begin_abortable(async move {
-                let exit = exit::exit_of(&context, &id, specification.as_ref(), &log).await;
+            self.spawn_abortable(async move {
+                let exit = exit::wait_with_message(&context, &id, container_spec.as_ref(), &log).await;
                 Observation::State { container, attempt, id, image, image_id, state: AttemptState::Exited(exit) }
             });
         }
     }
 
-    /// Volumes are kept up to date exactly while something can read them.
+    /// Runs the volume refresh task while any container is running.
     pub(super) fn refresh_volumes(&mut self, pod: Option<&Arc<Pod>>) {
         let running = self.observed.live().any(|(_, _, attempt)| attempt.running_since().is_some());
         if !running && !self.refreshing.is_empty() {
-            // Ends it, and nobody has to look for that.
+            // Dropping the set aborts the task.
             self.refreshing = JoinSet::new();
         }
-        if running && self.refreshing.is_empty() && pod.is_some_and(|pod| volume_refresh::needed(pod)) {
+        if running && self.refreshing.is_empty() && pod.is_some_and(|pod| volume_refresh::is_needed(pod)) {
             let (context, updates, volumes) = (Arc::clone(&self.context), self.updates.clone(), Arc::clone(&self.volumes));
             self.refreshing.spawn(async move {
-                volume_refresh::keep(context, updates, volumes).await;
-                Done::Nothing
+                volume_refresh::run(context, updates, volumes).await;
+                Completion::Nothing
             });
         }
     }
 }
 
-/// What is answered at once, as the question for an image that is there, needs no task.
-fn spawn_unless_ready(work: impl Future<Output = Observation> + Send + 'static, tasks: &mut JoinSet<Done>, at_once: &mut Vec<Done>) {
-    let mut work = Box::pin(work.map(Done::Observed));
+/// Polls `work` once and spawns it only if it is pending. A lookup of a present image, for example,
+/// needs no task.
+fn spawn_unless_ready(work: impl Future<Output = Observation> + Send + 'static, tasks: &mut JoinSet<Completion>, ready: &mut Vec<Completion>) {
+    let mut work = Box::pin(work.map(Completion::Observed));
     match work.as_mut().now_or_never() {
-        Some(done) => at_once.push(done),
+        Some(done) => ready.push(done),
         None => drop(tasks.spawn(work)),
     }
 }

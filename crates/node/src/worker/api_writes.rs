@@ -1,7 +1,5 @@
-//! Writes that end a Pod's life in the API: its status and the final DELETE.
-//!
-//! In: the Pod and what to write. Out: what the server made of it. Never: without the uid as precondition (a new Pod may have the old
-//! name).
+//! The worker's API writes: status patches and the final DELETE. Both use the UID as a
+//! precondition, since a new Pod may reuse the name.
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{DeleteParams, Preconditions};
@@ -17,7 +15,11 @@ fn api(context: &Context, pod: &Pod) -> Api<Pod> {
     Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
 }
 
-/// Writes the difference. Out: the Pod's version after it; None when there was none to write.
+/// Patches the Pod's status and returns the new resource version, or `None` if nothing changed.
+///
+/// # Errors
+///
+/// Returns the API error if the patch fails.
 pub async fn write_status(context: &Context, pod: &Pod, status: &PodStatus) -> Result<Option<String>, kube::Error> {
     let Some(document) = status_patch(pod, status) else { return Ok(None) };
     let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -25,7 +27,11 @@ pub async fn write_status(context: &Context, pod: &Pod, status: &PodStatus) -> R
     Ok(stored.resource_version)
 }
 
-/// DELETE with grace 0. Ok also when the object, or this Pod of its name, is gone.
+/// Deletes the Pod with a grace period of 0.
+///
+/// # Errors
+///
+/// Returns the API error, unless the Pod is already gone or has been replaced.
 pub async fn final_delete(context: &Context, pod: &Pod) -> Result<(), kube::Error> {
     let parameters = DeleteParams {
         grace_period_seconds: Some(0),
@@ -35,6 +41,6 @@ pub async fn final_delete(context: &Context, pod: &Pod) -> Result<(), kube::Erro
     let (api, name) = (api(context, pod), pod.metadata.name.as_deref().unwrap_or_default());
     match metadata_only::delete(&api, name, &parameters).await {
         Ok(()) => Ok(()),
-        Err(error) => metadata_only::unless_gone(&api, name, pod.metadata.uid.as_deref().unwrap_or_default(), error).await,
+        Err(error) => metadata_only::ignore_if_deleted(&api, name, pod.metadata.uid.as_deref().unwrap_or_default(), error).await,
     }
 }

@@ -1,21 +1,20 @@
-//! Whether what waits for its turn to be made for a Pod is still wanted. A node may have a thousand such starts.
-//!
-//! In: the worker's word that the Pod or the agent stops. Out: work that is not begun. Never: cuts off what has begun.
+//! Cancels a Pod's queued starts when the Pod or the agent stops. Work that has already started is
+//! not interrupted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// One for each Pod; clones say the same.
+/// A per-Pod cancellation flag. Clones share state.
 #[derive(Clone, Default)]
-pub struct Withdrawal(Arc<AtomicBool>);
+pub struct Cancellation(Arc<AtomicBool>);
 
-impl Withdrawal {
-    pub fn set(&self, withdrawn: bool) {
-        self.0.store(withdrawn, Ordering::Relaxed);
+impl Cancellation {
+    pub fn set(&self, cancelled: bool) {
+        self.0.store(cancelled, Ordering::Relaxed);
     }
 
-    /// Asks when it is first polled. None: the work was not begun.
-    pub async fn unless<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    /// Runs `work`, or returns `None` if the flag is set when this future is first polled.
+    pub async fn run_unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         if self.0.load(Ordering::Relaxed) { None } else { Some(work.await) }
     }
 }

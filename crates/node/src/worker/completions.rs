@@ -1,6 +1,4 @@
-//! Takes in what has happened.
-//!
-//! In: ends of tasks, versions of the Pod. Out: what was observed, gates that open, an Event for a back-off. Never: begins anything.
+//! Applies task results and Pod updates to the worker's state.
 
 use std::sync::Arc;
 
@@ -19,18 +17,18 @@ use crate::pod::record::Record;
 use crate::pod::spec::{self, Policy, Role};
 use crate::records;
 
-/// What a finished task brings back.
-pub(super) enum Done {
+/// The result of a worker task.
+pub(super) enum Completion {
     Observed(Observation),
-    /// The Pod before, its new status, and its version with that.
+    /// The Pod before the write, the new status, and the resulting resource version.
     StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
     Failed(Write, String),
-    /// None: it could not be written.
+    /// `None` if the record could not be written.
     Saved(Option<Record>),
 }
 
-/// Calls without an answer of their own that are tried again after a delay.
+/// An operation that is retried with backoff when it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Write {
     Delete,
@@ -38,78 +36,79 @@ pub(super) enum Write {
 }
 
 impl Worker {
-    /// Everything that has happened by now: one look serves all of it.
+    /// Applies all pending updates and results, so that one `step` call covers them.
     pub(super) fn catch_up(&mut self) {
         if self.updates.has_changed().unwrap_or(false) {
-            self.take_update();
+            self.handle_update();
         }
-        for done in std::mem::take(&mut self.at_once) {
-            self.take(Ok(done));
+        for completion in std::mem::take(&mut self.ready) {
+            self.handle_completion(Ok(completion));
         }
-        while let Some(done) = self.making.try_join_next().or_else(|| self.waiting.try_join_next()) {
-            self.take(done);
+        while let Some(completion) = self.critical.try_join_next().or_else(|| self.abortable.try_join_next()) {
+            self.handle_completion(completion);
         }
     }
 
-    /// The newest version that the watch has shown.
-    pub(super) fn take_update(&mut self) {
+    /// Applies the latest Pod version from the watch.
+    pub(super) fn handle_update(&mut self) {
         let newest = self.updates.borrow_and_update().clone();
-        if let (Some(known), Some(newest)) = (self.desired.last_seen(), &newest) {
-            for container in spec::with_other_images(known, newest) {
+        if let (Some(previous), Some(newest)) = (self.desired.last_seen(), &newest) {
+            for container in spec::changed_images(previous, newest) {
                 // A kubelet lets a running init container finish.
-                if newest.spec.iter().flat_map(spec::roles).any(|(role, own)| own.name == container && role != Role::Init) {
+                if newest.spec.iter().flat_map(spec::roles).any(|(role, candidate)| candidate.name == container && role != Role::Init) {
                     self.observed.apply(Observation::RestartForced { container: container.clone(), cause: ForcedRestart::ImageChanged });
                 }
                 self.observed.apply(Observation::ImageChanged { container });
             }
         }
-        self.desired.watched(newest);
+        self.desired.record_watch(newest);
     }
 
-    pub(super) fn take(&mut self, done: Result<Done, JoinError>) {
+    pub(super) fn handle_completion(&mut self, completion: Result<Completion, JoinError>) {
         let instant = Instant::now();
-        match done {
-            Ok(Done::Observed(observation)) => self.observe(observation),
-            Ok(Done::StatusWritten(before, written)) => match *written {
+        match completion {
+            Ok(Completion::Observed(observation)) => self.observe(observation),
+            Ok(Completion::StatusWritten(before, written)) => match *written {
                 (status, Ok(version)) => {
-                    self.status.succeeded();
+                    self.status.record_success();
                     if version.is_some() {
-                        self.desired.written(before.metadata.resource_version.as_deref(), version.as_deref(), status);
+                        self.desired.record_write(before.metadata.resource_version.as_deref(), version.as_deref(), status);
                     }
                 }
                 (_, Err(error)) => {
-                    // A Pod that is gone is no news: the watch is about to say so.
+                    // Expected if the Pod is gone; the watch will report that shortly.
                     if is_not_found(&error) || is_conflict(&error) {
-                        tracing::debug!(uid = %self.uid, %error, "a Pod's status was not written");
+                        tracing::debug!(uid = %self.uid, %error, "failed to update Pod status");
                     } else {
-                        tracing::warn!(uid = %self.uid, %error, "a Pod's status was not written; trying again");
+                        tracing::warn!(uid = %self.uid, %error, "failed to update Pod status; retrying");
                     }
-                    self.status.failed(instant);
+                    self.status.record_failure(instant);
                 }
             },
-            // On a busy machine it may have been written after the Pod's files were removed.
-            Ok(Done::Saved(_)) if self.observed.discarded => {
+            // On a busy host, the write may land after the Pod's files were removed.
+            Ok(Completion::Saved(_)) if self.observed.discarded => {
                 if let Err(error) = records::remove(&self.context.paths.record(&self.uid)) {
-                    tracing::warn!(uid = %self.uid, %error, "cannot remove the record of a Pod; the next start of the agent tries again");
+                    tracing::warn!(uid = %self.uid, %error, "failed to remove Pod record; will retry at the next agent start");
                 }
             }
-            Ok(Done::Saved(None)) => self.save.failed(instant),
-            Ok(Done::Saved(Some(record))) => {
-                self.save.succeeded();
+            Ok(Completion::Saved(None)) => self.save.record_failure(instant),
+            Ok(Completion::Saved(Some(record))) => {
+                self.save.record_success();
                 self.saved = record;
             }
-            Ok(Done::Failed(write, error)) => {
-                tracing::warn!(uid = %self.uid, ?write, error, "trying again");
+            Ok(Completion::Failed(write, error)) => {
+                tracing::warn!(uid = %self.uid, ?write, error, "Pod operation failed; retrying");
                 match write {
-                    Write::Delete => self.delete.failed(instant),
+                    Write::Delete => self.delete.record_failure(instant),
                     Write::Signal => {
                         self.signalled.clear();
-                        self.signal.failed(instant);
+                        self.signal.record_failure(instant);
                     }
                 }
             }
-            Ok(Done::Nothing) => {}
-            // What it was to bring back would be waited for without end (see `Agent::finished`).
+            Ok(Completion::Nothing) => {}
+            // Propagate panics, or the worker would wait for the result forever (see
+            // `Agent::handle_worker_exit`).
             Err(error) => {
                 if let Ok(panic) = error.try_into_panic() {
                     std::panic::resume_unwind(panic);
@@ -119,30 +118,30 @@ impl Worker {
     }
 
     fn observe(&mut self, observation: Observation) {
-        let ended = match &observation {
+        let exited = match &observation {
             Observation::State { container, state: AttemptState::Exited(_), .. } => Some(container.clone()),
             _ => None,
         };
         match &observation {
-            Observation::FinalDeleteDone => self.delete.succeeded(),
-            Observation::TerminateSent { .. } | Observation::KillSent { .. } => self.signal.succeeded(),
+            Observation::FinalDeleteDone => self.delete.record_success(),
+            Observation::TerminateSent { .. } | Observation::KillSent { .. } => self.signal.record_success(),
             _ => {}
         }
         self.observed.apply(observation);
-        if let Some(name) = ended {
-            self.tell_back_off(&name);
+        if let Some(name) = exited {
+            self.report_back_off(&name);
         }
     }
 
-    /// The Event that goes with CrashLoopBackOff.
-    fn tell_back_off(&self, name: &str) {
+    /// Publishes the BackOff Event for a container in CrashLoopBackOff.
+    fn report_back_off(&self, name: &str) {
         let Some(pod) = self.desired.newest() else { return };
         let Some(pod_spec) = pod.spec.as_ref() else { return };
-        if outcome::stop(&pod, &self.observed, self.context.clock.now()).is_some() {
+        if outcome::stop_reason(&pod, &self.observed, self.context.clock.now()).is_some() {
             return;
         }
         let Some((role, container)) = spec::roles(pod_spec).find(|(_, container)| container.name == name) else { return };
-        if let Next::Start { delay_seconds, .. } = outcome::next(Policy::of(pod_spec, role, container), self.observed.containers.get(name))
+        if let Next::Start { delay_seconds, .. } = outcome::next(Policy::new(pod_spec, role, container), self.observed.containers.get(name))
             && delay_seconds > 0
         {
             events::back_off(&self.context, &pod, name);

@@ -1,69 +1,74 @@
-//! The newest state of a Pod: what the watch said, and until it says so what this agent wrote.
+//! Tracks the latest version of a Pod, overlaying the agent's own status writes until the watch
+//! catches up.
 //!
-//! In: versions from the watch, statuses that were written. Out: the newest Pod. Never: a copy of its own for longer than the watch takes
-//! to show a write that changed something (a node may have thousands of Pods); brings back a Pod that the watch said is gone.
+//! The private copy is dropped as soon as the watch shows the write, since a node may have
+//! thousands of Pods. A deletion seen in the watch is final.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
+/// The worker's view of its Pod.
 #[derive(Debug, Default)]
 pub struct Desired {
     newest: Option<Arc<Pod>>,
-    gone: bool,
-    /// The version that the watch showed last.
-    shown: u64,
-    /// The version that the last write led to.
-    written: u64,
+    deleted: bool,
+    /// The latest resource version from the watch.
+    watched_version: u64,
+    /// The resource version returned by the last write.
+    written_version: u64,
 }
 
 impl Desired {
-    /// None: the Pod is gone.
-    pub fn watched(&mut self, pod: Option<Arc<Pod>>) {
-        self.gone = pod.is_none();
+    /// Records a version from the watch. `None` means that the Pod was deleted.
+    pub fn record_watch(&mut self, pod: Option<Arc<Pod>>) {
+        self.deleted = pod.is_none();
         let Some(pod) = pod else { return };
-        let version = comparable(pod.metadata.resource_version.as_deref());
-        // Versions go back when the server's store is restored: what was written since is lost.
-        if version < self.shown {
-            self.written = 0;
+        let version = parse_version(pod.metadata.resource_version.as_deref());
+        // Versions go backwards when the store is restored from a backup, which loses later writes.
+        if version < self.watched_version {
+            self.written_version = 0;
         }
-        self.shown = version;
-        if version >= self.written {
+        self.watched_version = version;
+        if version >= self.written_version {
             self.newest = Some(pod);
         }
     }
 
-    /// The Pod as it was last seen, also when it is gone; None if it never was.
+    /// Returns the last known version, even after deletion.
     pub fn last_seen(&self) -> Option<&Arc<Pod>> {
         self.newest.as_ref()
     }
 
-    /// `version`: of the Pod with this status, as the answer to the write has it. `before`: that which the write began with.
-    pub fn written(&mut self, before: Option<&str>, version: Option<&str>, status: PodStatus) {
-        let number = comparable(version);
-        // The server has it already, in words of its own. To wait for ours would be to write it again and again.
-        let is_as_good = version == before && number == self.shown && number > 0;
-        if let Some(pod) = self.newest.as_deref().filter(|_| number > self.shown || is_as_good) {
+    /// Records a status write. `before` is the resource version that it was based on, and `version`
+    /// is the one in the response.
+    pub fn record_write(&mut self, before: Option<&str>, version: Option<&str>, status: PodStatus) {
+        let number = parse_version(version);
+        // A no-op write means that the server holds a normalized form of this status. Adopt ours,
+        // or it would be rewritten forever.
+        let is_noop = version == before && number == self.watched_version && number > 0;
+        if let Some(pod) = self.newest.as_deref().filter(|_| number > self.watched_version || is_noop) {
             let mut pod = Pod { metadata: pod.metadata.clone(), spec: pod.spec.clone(), status: Some(status) };
             pod.metadata.resource_version = version.map(str::to_owned);
             self.newest = Some(Arc::new(pod));
-            self.written = number;
+            self.written_version = number;
         }
     }
 
-    /// None: the Pod is gone.
+    /// Returns the latest version, or `None` if the Pod was deleted.
     pub fn newest(&self) -> Option<Arc<Pod>> {
-        self.newest.clone().filter(|_| !self.gone)
+        self.newest.clone().filter(|_| !self.deleted)
     }
 
     /// Whether the watch has shown the last write.
-    pub fn shows_what_was_written(&self) -> bool {
-        self.gone || self.shown >= self.written
+    pub fn is_caught_up(&self) -> bool {
+        self.deleted || self.watched_version >= self.written_version
     }
 }
 
-/// Resource versions are decimal numbers since 1.35; one that is not counts as old, so the watch wins.
-fn comparable(version: Option<&str>) -> u64 {
+/// Parses a resource version, which is decimal since Kubernetes 1.35. Other values count as oldest,
+/// so the watch wins.
+fn parse_version(version: Option<&str>) -> u64 {
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 
@@ -87,38 +92,38 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_version_counts_until_the_pod_is_gone() {
-        // watched, written, whose status is the newest, whether the watch has shown the write
+    fn newest_version_wins_until_deletion() {
+        // (watched version, written version, expected source of the status, watch has caught up)
         let cases = [("9", "10", "written", false), ("10", "9", "watched", true), ("5", "5", "watched", true), ("x", "y", "watched", true)];
-        for (watched, written, newest, shown) in cases {
+        for (watched, written, newest, caught_up) in cases {
             let mut desired = Desired::default();
-            desired.watched(pod(watched, "watched"));
-            desired.written(Some("1"), Some(written), status("written"));
-            assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), (newest, shown), "{watched} {written}");
-            desired.watched(None);
-            assert!(desired.newest().is_none() && desired.shows_what_was_written() && desired.last_seen().is_some());
+            desired.record_watch(pod(watched, "watched"));
+            desired.record_write(Some("1"), Some(written), status("written"));
+            assert_eq!((phase(&desired).as_str(), desired.is_caught_up()), (newest, caught_up), "{watched} {written}");
+            desired.record_watch(None);
+            assert!(desired.newest().is_none() && desired.is_caught_up() && desired.last_seen().is_some());
         }
     }
 
     #[test]
-    fn a_write_that_changed_nothing_is_not_due_again() {
+    fn noop_write_is_not_repeated() {
         let mut desired = Desired::default();
-        desired.watched(pod("5", "in the server's words"));
-        desired.written(Some("5"), Some("5"), status("written"));
-        assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), ("written", true));
+        desired.record_watch(pod("5", "normalized"));
+        desired.record_write(Some("5"), Some("5"), status("written"));
+        assert_eq!((phase(&desired).as_str(), desired.is_caught_up()), ("written", true));
     }
 
     #[test]
-    fn the_watch_catches_up_or_begins_anew() {
+    fn handles_watch_lag_and_store_restore() {
         let mut desired = Desired::default();
-        desired.watched(pod("7", "watched"));
-        desired.written(Some("7"), Some("10"), status("written"));
-        desired.watched(pod("8", "somebody else's"));
+        desired.record_watch(pod("7", "watched"));
+        desired.record_write(Some("7"), Some("10"), status("written"));
+        desired.record_watch(pod("8", "other client"));
         assert_eq!(phase(&desired), "written");
-        desired.watched(pod("10", "written"));
-        assert!(desired.shows_what_was_written());
-        desired.written(Some("10"), Some("12"), status("lost"));
-        desired.watched(pod("3", "restored"));
-        assert_eq!((phase(&desired).as_str(), desired.shows_what_was_written()), ("restored", true));
+        desired.record_watch(pod("10", "written"));
+        assert!(desired.is_caught_up());
+        desired.record_write(Some("10"), Some("12"), status("lost"));
+        desired.record_watch(pod("3", "restored"));
+        assert_eq!((phase(&desired).as_str(), desired.is_caught_up()), ("restored", true));
     }
 }

@@ -1,7 +1,5 @@
-//! Waits for the end of one attempt.
-//!
-//! In: a running container, also one that an earlier agent started. Out: its exit, with the termination message that the Pod asked for.
-//! Never: polls; an exit that the runtime did not report, except for a container of which it knows nothing any more.
+//! Waits for container exits and fills in termination messages. This also works for containers
+//! started by a previous agent process.
 
 use std::path::Path;
 
@@ -11,51 +9,53 @@ use piecework_runtime::{Error, Exit};
 
 use crate::context::Context;
 use crate::context::events;
-use crate::limits::{FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_PATIENCE, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
+use crate::limits::{FALLBACK_LOG_BYTES, FALLBACK_LOG_LINES, KILL_TIMEOUT, WRITE_RETRY_BASE, WRITE_RETRY_CAP};
 use crate::logs::last_bytes;
 
-/// Resolves when the container has ended.
-pub async fn exit_of(context: &Context, id: &str, container: Option<&Container>, log: &Path) -> Exit {
-    with_message(end_of(context, id).await, container, log).await
+/// Waits for the container to exit and applies its termination message policy.
+pub async fn wait_with_message(context: &Context, id: &str, container: Option<&Container>, log: &Path) -> Exit {
+    with_message(wait(context, id).await, container, log).await
 }
 
-/// The same, as the runtime tells it. Not when the runtime only does not answer.
-pub async fn end_of(context: &Context, id: &str) -> Exit {
+/// Waits for the runtime to report the exit, retrying on errors. A container unknown to the runtime
+/// is reported as lost.
+pub async fn wait(context: &Context, id: &str) -> Exit {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP });
     loop {
         match context.runtime.wait_container(id).await {
             Ok(exit) => break exit,
-            Err(Error::NotFound(_)) => break lost(context),
+            Err(Error::NotFound(_)) => break lost_exit(context),
             Err(error) => {
-                tracing::warn!(id, %error, "cannot wait for a container; trying again");
+                tracing::warn!(id, %error, "failed to wait for container; retrying");
                 tokio::time::sleep(backoff.fail()).await;
             }
         }
     }
 }
 
-/// Says why a Pod stays, if its container outlives SIGKILL.
-pub async fn after_kill(context: &Context, pod: &Pod, container: &str, id: &str) {
-    if tokio::time::timeout(KILL_PATIENCE, context.runtime.wait_container(id)).await.is_err() {
-        let seconds = KILL_PATIENCE.as_secs();
-        let message = format!("Container {container} is still there {seconds} s after SIGKILL: it may wait for a filesystem or a device");
+/// Publishes a warning Event if the container survives SIGKILL for `KILL_TIMEOUT`.
+pub async fn warn_if_unkillable(context: &Context, pod: &Pod, container: &str, id: &str) {
+    if tokio::time::timeout(KILL_TIMEOUT, context.runtime.wait_container(id)).await.is_err() {
+        let seconds = KILL_TIMEOUT.as_secs();
+        let message = format!("Container {container} has not exited {seconds} s after SIGKILL; it may be blocked on a filesystem or device");
         events::warning(context, pod, Some(container), "FailedKillPod", message);
     }
 }
 
-/// The end of the log as termination message, where the Pod asks for that and the container left none (spec/jobs.md 9.2).
+/// Implements `FallbackToLogsOnError`: uses the log's tail if a failed container left no
+/// termination message (spec/jobs.md 9.2).
 pub async fn with_message(mut exit: Exit, container: Option<&Container>, log: &Path) -> Exit {
     let fallback = container.and_then(|container| container.termination_message_policy.as_deref()) == Some("FallbackToLogsOnError");
     if fallback && exit.exit_code != 0 && exit.termination_message.is_empty() && exit.start_error.is_none() {
         match last_bytes(log, FALLBACK_LOG_LINES, FALLBACK_LOG_BYTES).await {
             Ok(text) => exit.termination_message = text,
-            Err(error) => tracing::warn!(log = %log.display(), %error, "cannot read the log for the termination message"),
+            Err(error) => tracing::warn!(log = %log.display(), %error, "failed to read the log for the termination message"),
         }
     }
     exit
 }
 
-fn lost(context: &Context) -> Exit {
+fn lost_exit(context: &Context) -> Exit {
     Exit {
         exit_code: 137,
         signal: None,

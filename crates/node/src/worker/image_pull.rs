@@ -1,9 +1,7 @@
-//! Makes the image of a container available, as its pull policy says.
+//! Makes a container's image available according to its pull policy.
 //!
-//! In: the container. Out: one observation. Never: an image for a name that does not parse.
-//!
-//! An image that was imported (`piecework image import`) is taken as it is, also with policy Always: it has no registry that could be
-//! asked, and a machine without network must run it. One that was pulled is asked for again.
+//! Imported images (`piecework image import`) are used as they are, even with policy Always,
+//! because they have no registry and must work offline.
 
 use std::collections::BTreeSet;
 
@@ -31,33 +29,33 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
             return Observation::ImageReady { container: container.name.clone() };
         }
         Ok(_) => {}
-        Err(Error::InvalidReference(_, why)) => return invalid(context, pod, container, &reference, &why),
+        Err(Error::InvalidReference(_, detail)) => return report_invalid_name(context, pod, container, &reference, &detail),
         Err(error) => return failed(ImageFailure::Pull, error.to_string()),
     }
     // As upstream: nothing is pulled for a Pod that waits for a volume.
-    if let Some(missing) = pod_volumes::missing(context, pod).await {
+    if let Some(missing) = pod_volumes::find_missing(context, pod).await {
         let message = missing.to_string();
         events::warning(context, pod, None, FAILED_MOUNT, message.clone());
         return Observation::VolumeMissing { container: container.name.clone(), message, at: context.clock.now() };
     }
-    if container.image_pull_policy.as_deref() == Some("Never") && !piecework_images::host::is_named(&reference) {
+    if container.image_pull_policy.as_deref() == Some("Never") && !piecework_images::host::is_host_image(&reference) {
         let message = format!("Container image {reference:?} is not present with pull policy of Never");
         events::warning(context, pod, Some(&container.name), "ErrImageNeverPull", message.clone());
         events::warning(context, pod, Some(&container.name), "Failed", "Error: ErrImageNeverPull".to_owned());
         return failed(ImageFailure::NeverPull, message);
     }
-    let began = context.clock.now();
+    let start = context.clock.now();
     match pull(context, pod, container, &reference, always).await {
         Ok(image) => {
-            let took = go_duration::spell(i64::try_from(context.clock.now().duration_since(began).as_millis()).unwrap_or(i64::MAX));
+            let elapsed = go_duration::format_millis(i64::try_from(context.clock.now().duration_since(start).as_millis()).unwrap_or(i64::MAX));
             let message = format!(
-                "Successfully pulled image {reference:?} in {took} ({took} including waiting). Image size: {} bytes.",
+                "Successfully pulled image {reference:?} in {elapsed} ({elapsed} including waiting). Image size: {} bytes.",
                 image.size_bytes
             );
             events::normal(context, pod, &container.name, "Pulled", message);
             Observation::ImageReady { container: container.name.clone() }
         }
-        Err(Error::InvalidReference(_, why)) => invalid(context, pod, container, &reference, &why),
+        Err(Error::InvalidReference(_, detail)) => report_invalid_name(context, pod, container, &reference, &detail),
         Err(error) => {
             let message = error.to_string();
             events::warning(context, pod, Some(&container.name), "Failed", format!("Failed to pull image {reference:?}: {message}"));
@@ -70,18 +68,18 @@ pub async fn ensure(context: &Context, pod: &Pod, container: &Container) -> Obse
 }
 
 async fn pull(context: &Context, pod: &Pod, container: &Container, reference: &str, always: bool) -> Result<Image, Error> {
-    // Before the wait for its turn, which may be that for other downloads.
+    // Publish the Event before waiting for a permit, which may take as long as other downloads.
     events::normal(context, pod, &container.name, "Pulling", format!("Pulling image {reference:?}"));
-    let _turn = context.turns.to_pull(reference).await;
-    // Another Pod may have brought it while this one waited.
+    let _permits = context.permits.acquire_pull(reference).await;
+    // Another Pod may have pulled the image in the meantime.
     if !always && let Some(image) = context.images.get(reference).await? {
         return Ok(image);
     }
-    context.images.pull_with(reference, keyring(context, pod).await).await
+    context.images.pull_with(reference, load_keyring(context, pod).await).await
 }
 
-/// What the Pod's `imagePullSecrets` hold. One that cannot be had is told, and the pull is tried without it.
-async fn keyring(context: &Context, pod: &Pod) -> Keyring {
+/// Loads the Pod's `imagePullSecrets`. Unusable ones are reported in an Event and skipped.
+async fn load_keyring(context: &Context, pod: &Pod) -> Keyring {
     let mut keyring = Keyring::default();
     let names = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref()).unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default());
@@ -105,17 +103,18 @@ async fn keyring(context: &Context, pod: &Pod) -> Keyring {
     keyring
 }
 
-fn invalid(context: &Context, pod: &Pod, container: &Container, reference: &str, why: &str) -> Observation {
-    tracing::info!(reference, why, "an image has no valid name");
+fn report_invalid_name(context: &Context, pod: &Pod, container: &Container, reference: &str, detail: &str) -> Observation {
+    tracing::info!(reference, detail, "invalid image reference");
     let message =
-        format!("Failed to apply default image tag {reference:?}: couldn't parse image name {reference:?}: {}", complaint(reference));
+        format!("Failed to apply default image tag {reference:?}: couldn't parse image name {reference:?}: {}", invalid_reference_message(reference));
     events::warning(context, pod, Some(&container.name), "InspectFailed", message.clone());
     events::warning(context, pod, Some(&container.name), "Failed", "Error: InvalidImageName".to_owned());
     Observation::ImageFailed { container: container.name.clone(), reason: ImageFailure::InvalidName, message, at: context.clock.now() }
 }
 
-/// What upstream says of a name that does not parse; capital letters are the usual reason, and have a text of their own.
-fn complaint(reference: &str) -> String {
+/// Returns upstream's message for an invalid reference. Uppercase letters, the usual cause, have
+/// their own message.
+fn invalid_reference_message(reference: &str) -> String {
     let (first, rest) = reference.split_once('/').unwrap_or(("", reference));
     let registry = first.contains(['.', ':']) || first == "localhost" || first.chars().any(char::is_uppercase);
     let path = match (registry, first) {
@@ -135,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_do_not_parse() {
+    fn invalid_reference_messages_match_upstream() {
         let capital = |path: &str| format!("invalid reference format: repository name ({path}) must be lowercase");
         let cases = [
             ("a b", "invalid reference format".to_owned()),
@@ -145,8 +144,8 @@ mod tests {
             ("ghcr.io/Me/perl:5", capital("Me/perl")),
             ("Me/perl", "invalid reference format".to_owned()),
         ];
-        for (reference, wanted) in cases {
-            assert_eq!(complaint(reference), wanted, "{reference}");
+        for (reference, expected) in cases {
+            assert_eq!(invalid_reference_message(reference), expected, "{reference}");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! One Pod's worker: asks `step`, carries out its actions side by side, feeds the results back, until nothing of the Pod is left, or it is
-//! over.
+//! The per-Pod worker. It calls `step`, runs the resulting actions concurrently and feeds their
+//! results back until the Pod has finished or is cleaned up.
 //!
-//! In: versions of the Pod, the record of an earlier agent. Out: calls, writes, Events. Never: two writes of one Pod's status at a time; a
-//! second start while one is under way (each action is marked in `Observed` before it begins).
+//! Each action is marked in `Observed` before it starts, so it is not started twice. At most one
+//! status write is in flight.
 
 mod actions;
 mod api_writes;
@@ -28,102 +28,103 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use self::completions::Done;
+use self::completions::Completion;
 use super::context::Context;
 use crate::context::events;
 use crate::context::status_delay::StatusDelay;
 use crate::limits::SHUTDOWN_REPORT_TIMEOUT;
 use crate::pod::attempt::AttemptState;
 use crate::pod::clock_jump;
-use crate::pod::observed::{Evicted, Observation, Observed, Refused, Sandbox};
+use crate::pod::observed::{PodEviction, Observation, Observed, Rejection, Sandbox};
 use crate::pod::outcome;
 use crate::pod::record::Record;
-use crate::pod::recovery::join;
+use crate::pod::recovery::recover;
 use crate::pod::spec;
-use crate::pod::step::{step, step_in_silence};
+use crate::pod::step::{step, step_with_status_delayed};
 use crate::resolve::supported::unsupported_field;
-use cancellation::Withdrawal;
+use cancellation::Cancellation;
 use desired::Desired;
 use pod_volumes::PodVolumes;
 use write_gate::Gate;
 
-/// The reason of a Pod that this node cannot run.
-const UNEXPECTED: &str = "UnexpectedAdmissionError";
-/// Runs of a container that its status tells of: the newest, and the one before.
-const RUNS_TOLD: usize = 2;
+/// Rejection reason for a Pod that uses unsupported features.
+const UNEXPECTED_ADMISSION_ERROR: &str = "UnexpectedAdmissionError";
+/// Attempts shown in a container's status: the current and the previous one.
+const REPORTED_ATTEMPTS: usize = 2;
 
 /// The state of one worker.
 pub struct Worker {
     context: Arc<Context>,
     uid: String,
     updates: watch::Receiver<Option<Arc<Pod>>>,
-    evictions: watch::Receiver<BTreeMap<String, Evicted>>,
+    evictions: watch::Receiver<BTreeMap<String, PodEviction>>,
     desired: Desired,
     observed: Observed,
-    /// Actions that must not be cut off half-way when the agent stops.
-    making: JoinSet<Done>,
-    /// Of those of them that still wait for their turn.
-    withdrawal: Withdrawal,
-    /// Waits, pulls and writes, which may be.
-    waiting: JoinSet<Done>,
-    /// The same, but also when the Pod has ended: it may stay for long, and others wait for their turn at the registry.
-    pulling: JoinSet<Done>,
-    /// Results that needed no task.
-    at_once: Vec<Done>,
-    followed: BTreeSet<String>,
+    /// Tasks that must run to completion even if the agent stops.
+    critical: JoinSet<Completion>,
+    /// Cancels the `critical` tasks that are still waiting for a permit.
+    cancellation: Cancellation,
+    /// Waits, probes, hooks and API writes, which are aborted when the agent stops.
+    abortable: JoinSet<Completion>,
+    /// Image pulls. They are also aborted when the Pod finishes, to free their permits for other
+    /// Pods.
+    pulling: JoinSet<Completion>,
+    /// Results of actions that completed immediately.
+    ready: Vec<Completion>,
+    watched_exits: BTreeSet<String>,
     signalled: BTreeSet<(String, actions::Signal)>,
     status: Gate,
-    /// While it lasts, nothing is told of the Pod but its end.
+    /// Suppresses non-terminal status updates for a new Pod.
     status_delay: StatusDelay,
     volumes: Arc<PodVolumes>,
-    /// Of the sandbox before it was last made or confirmed; empty before the first.
-    earlier_address: String,
+    /// The Pod's address before the sandbox was last created or verified. Initially empty.
+    previous_address: String,
     delete: Gate,
     signal: Gate,
-    /// One task that keeps files of volumes as they should be, while a container runs.
-    refreshing: JoinSet<Done>,
-    /// What is on disk of `Record::of(observed)`.
+    /// The volume refresh task, present while a container is running.
+    refreshing: JoinSet<Completion>,
+    /// The record that was last written to disk.
     saved: Record,
     save: Gate,
 }
 
-/// Why a worker has ended.
-pub enum End {
-    /// Nothing of the Pod is left, or the agent stops.
+/// The reason that a worker exited.
+pub enum WorkerExit {
+    /// The Pod has been cleaned up, or the agent is stopping.
     Gone { uid: String },
-    /// The Pod is over and nothing is to be done until somebody deletes it; this is how it was then. A node may have thousands of them.
-    Over { uid: String, pod: Arc<Pod>, left: Left },
+    /// The Pod has finished and needs no worker until it is deleted. `pod` is its final version.
+    Finished { uid: String, pod: Arc<Pod>, remaining: RemainingFiles },
 }
 
-/// What is on this machine of a Pod that is over.
+/// The files that a finished Pod still has on the node.
 #[derive(Clone, Copy)]
-pub enum Left {
+pub enum RemainingFiles {
     OnlyLogs,
     Unknown,
 }
 
-/// What an earlier agent left of a Pod.
+/// Pod state left by a previous agent process.
 #[derive(Default)]
-pub struct Remains {
+pub struct Leftovers {
     pub sandbox: Option<SandboxStatus>,
-    /// Volumes or a record.
+    /// The Pod has volumes or a record on disk.
     pub has_files: bool,
     pub record: Record,
 }
 
 impl Worker {
-    /// `refused`: the node has no room for the Pod.
+    /// Creates a worker. `rejection` is set if node admission rejected the Pod.
     pub fn new(
         context: Arc<Context>,
         uid: String,
         updates: watch::Receiver<Option<Arc<Pod>>>,
-        remains: Remains,
-        refused: Option<Refused>,
+        leftovers: Leftovers,
+        rejection: Option<Rejection>,
     ) -> Self {
         let first = updates.borrow().clone();
-        let mut observed = join(first.as_deref(), remains.sandbox.as_ref(), &remains.record, context.clock.now());
-        if remains.has_files && remains.sandbox.is_none() && first.as_deref().is_some_and(spec::has_ended) {
-            // The removal was cut off between the two.
+        let mut observed = recover(first.as_deref(), leftovers.sandbox.as_ref(), &leftovers.record, context.clock.now());
+        if leftovers.has_files && leftovers.sandbox.is_none() && first.as_deref().is_some_and(spec::has_terminated) {
+            // Cleanup was interrupted after removing the sandbox and before removing the files.
             observed.sandbox = Sandbox::RemoveFailed { failures: 1, at: jiff::Timestamp::UNIX_EPOCH };
         }
         if let Some(address) = context.facts.host_ip {
@@ -131,15 +132,15 @@ impl Worker {
         }
         let unsupported = first
             .as_deref()
-            .filter(|pod| !spec::has_ended(pod) && observed.containers.is_empty())
+            .filter(|pod| !spec::has_terminated(pod) && observed.containers.is_empty())
             .and_then(unsupported_field)
-            .map(|field| Refused { reason: UNEXPECTED.into(), message: format!("this node does not support the field {field}") });
-        observed.refused = unsupported.or(refused);
+            .map(|field| Rejection { reason: UNEXPECTED_ADMISSION_ERROR.into(), message: format!("this node does not support the field {field}") });
+        observed.rejection = unsupported.or(rejection);
         let mut desired = Desired::default();
-        desired.watched(first);
+        desired.record_watch(first);
         let evictions = context.evictions.subscribe();
         let mut status_delay = StatusDelay::begin(&context.new_pods);
-        if desired.last_seen().is_none_or(|pod| spec::has_begun(pod)) {
+        if desired.last_seen().is_none_or(|pod| spec::has_started(pod)) {
             status_delay.end();
         }
         Worker {
@@ -149,75 +150,76 @@ impl Worker {
             evictions,
             desired,
             observed,
-            making: JoinSet::new(),
-            withdrawal: Withdrawal::default(),
-            waiting: JoinSet::new(),
+            critical: JoinSet::new(),
+            cancellation: Cancellation::default(),
+            abortable: JoinSet::new(),
             pulling: JoinSet::new(),
-            at_once: Vec::new(),
-            followed: BTreeSet::new(),
+            ready: Vec::new(),
+            watched_exits: BTreeSet::new(),
             signalled: BTreeSet::new(),
             status: Gate::new(),
             status_delay,
-            volumes: Arc::new(PodVolumes::new(remains.has_files)),
-            earlier_address: String::new(),
+            volumes: Arc::new(PodVolumes::new(leftovers.has_files)),
+            previous_address: String::new(),
             delete: Gate::new(),
             signal: Gate::new(),
             refreshing: JoinSet::new(),
-            saved: remains.record,
+            saved: leftovers.record,
             save: Gate::new(),
         }
     }
 
-    /// To be called for a Pod that is new to this node.
-    pub async fn placed(mut self) -> Self {
-        if let (None, Some(pod)) = (&self.observed.refused, self.desired.newest()) {
-            self.observed.refused = placement::refusal(&self.context, &pod).await;
+    /// Checks the node selector and affinity of a Pod that is new to this node.
+    pub async fn check_placement(mut self) -> Self {
+        if let (None, Some(pod)) = (&self.observed.rejection, self.desired.newest()) {
+            self.observed.rejection = placement::check(&self.context, &pod).await;
         }
         self
     }
 
-    /// To be called for a Pod that is not new: messages that containers left only in their logs are in no record of their ends.
-    pub async fn recalled(mut self) -> Self {
-        let Some(pod) = self.desired.newest().filter(|pod| !spec::has_ended(pod)) else { return self };
+    /// Restores the log-derived termination messages of a recovered Pod, which exit records do not
+    /// contain.
+    pub async fn restore_log_messages(mut self) -> Self {
+        let Some(pod) = self.desired.newest().filter(|pod| !spec::has_terminated(pod)) else { return self };
         let mut containers = std::mem::take(&mut self.observed.containers);
         for (name, container) in &mut containers {
-            let specification = self.described(&pod, name).map(|(specification, _)| specification);
-            for (number, attempt) in container.attempts.iter_mut().rev().take(RUNS_TOLD) {
+            let container_spec = self.container_and_target(&pod, name).map(|(container_spec, _)| container_spec);
+            for (number, attempt) in container.attempts.iter_mut().rev().take(REPORTED_ATTEMPTS) {
                 let AttemptState::Exited(exit) = &mut attempt.state else { continue };
                 let log = self.context.paths.log(&pod, name, *number);
-                *exit = exit::with_message(exit.clone(), specification.as_ref(), &log).await;
+                *exit = exit::with_message(exit.clone(), container_spec.as_ref(), &log).await;
             }
         }
         self.observed.containers = containers;
         self
     }
 
-    /// Works until nothing of the Pod is left or to be done, or until shutdown.
-    /// If the host shuts down, terminates the containers first.
-    pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> End {
-        if let (Some(refused), Some(pod)) = (self.observed.refused.clone(), self.desired.newest()) {
-            events::warning(&self.context, &pod, None, &refused.reason, refused.message);
+    /// Runs until the Pod has finished or is cleaned up, or until shutdown. During a host shutdown,
+    /// terminates the containers first.
+    pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> WorkerExit {
+        if let (Some(rejection), Some(pod)) = (self.observed.rejection.clone(), self.desired.newest()) {
+            events::warning(&self.context, &pod, None, &rejection.reason, rejection.message);
         }
         let host_shutdown = self.context.host_shutdown.clone();
         let mut report_deadline = None;
         loop {
             self.catch_up();
             let terminating = self.observe_host_shutdown();
-            let (wake, pending) = self.act();
-            if !self.at_once.is_empty() {
+            let (wake, pending) = self.start_due_actions();
+            if !self.ready.is_empty() {
                 continue;
             }
-            if self.observed.discarded && self.making.is_empty() {
-                return End::Gone { uid: self.uid };
+            if self.observed.discarded && self.critical.is_empty() {
+                return WorkerExit::Gone { uid: self.uid };
             }
-            if let Some(pod) = self.desired.newest().filter(|pod| !pending && wake.is_none() && self.is_over(pod)) {
-                // A record that was on its way may have landed after the removal.
+            if let Some(pod) = self.desired.newest().filter(|pod| !pending && wake.is_none() && self.is_finished(pod)) {
+                // An in-flight record write may have landed after the removal.
                 let is_clean = matches!(self.observed.sandbox, Sandbox::Removed) && self.saved.is_empty();
-                let left = if is_clean { Left::OnlyLogs } else { Left::Unknown };
-                return End::Over { uid: self.uid, pod, left };
+                let remaining = if is_clean { RemainingFiles::OnlyLogs } else { RemainingFiles::Unknown };
+                return WorkerExit::Finished { uid: self.uid, pod, remaining };
             }
             if terminating && self.observed.live().next().is_none() {
-                if !pending && self.making.is_empty() {
+                if !pending && self.critical.is_empty() {
                     break;
                 }
                 // The API server may be unreachable. The next agent then reports from the record.
@@ -225,30 +227,30 @@ impl Worker {
             }
             tokio::select! {
                 biased;
-                _ = host_shutdown.begun(), if !terminating => {}
+                _ = host_shutdown.wait(), if !terminating => {}
                 _ = shutdown.wait_for(|stop| *stop), if !terminating => if !host_shutdown.has_begun() { break },
                 () = tokio::time::sleep_until(report_deadline.unwrap_or_else(Instant::now)), if report_deadline.is_some() => break,
                 changed = self.updates.changed() => match changed {
-                    Ok(()) => self.take_update(),
+                    Ok(()) => self.handle_update(),
                     Err(_) => break,
                 },
-                Ok(()) = self.evictions.changed() => self.look_for_eviction(),
-                Some(done) = self.making.join_next() => self.take(done),
-                Some(done) = self.waiting.join_next() => self.take(done),
-                Some(done) = self.pulling.join_next() => self.take(done),
-                Some(done) = self.refreshing.join_next() => self.take(done),
+                Ok(()) = self.evictions.changed() => self.check_eviction(),
+                Some(done) = self.critical.join_next() => self.handle_completion(done),
+                Some(done) = self.abortable.join_next() => self.handle_completion(done),
+                Some(done) = self.pulling.join_next() => self.handle_completion(done),
+                Some(done) = self.refreshing.join_next() => self.handle_completion(done),
                 () = tokio::time::sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
             }
         }
-        self.withdrawal.set(true);
-        self.waiting.abort_all();
+        self.cancellation.set(true);
+        self.abortable.abort_all();
         self.pulling.abort_all();
         self.refreshing.abort_all();
-        while let Some(done) = self.making.join_next().await {
-            self.take(done);
+        while let Some(done) = self.critical.join_next().await {
+            self.handle_completion(done);
             self.save(Instant::now());
         }
-        End::Gone { uid: self.uid }
+        WorkerExit::Gone { uid: self.uid }
     }
 
     /// Passes a host shutdown on to the Pod state, and returns whether one is in progress.
@@ -261,21 +263,21 @@ impl Worker {
         true
     }
 
-    fn is_over(&self, pod: &Pod) -> bool {
-        spec::has_ended(pod)
+    fn is_finished(&self, pod: &Pod) -> bool {
+        spec::has_terminated(pod)
             && !spec::is_deleted(pod)
-            && self.desired.shows_what_was_written()
+            && self.desired.is_caught_up()
             && matches!(self.observed.sandbox, Sandbox::Absent | Sandbox::Removed)
-            && self.making.is_empty()
-            && self.waiting.is_empty()
-            // Something that was not looked at yet, as the Pod's deletion.
+            && self.critical.is_empty()
+            && self.abortable.is_empty()
+            // An unprocessed update could be the Pod's deletion.
             && !self.updates.has_changed().unwrap_or(false)
     }
 
-    fn look_for_eviction(&mut self) {
-        let asked = self.evictions.borrow_and_update().get(&self.uid).cloned();
-        let (Some(evicted), Some(pod)) = (asked, self.desired.newest()) else { return };
-        if self.observed.evicted.is_none() && !spec::has_ended(&pod) {
+    fn check_eviction(&mut self) {
+        let requested = self.evictions.borrow_and_update().get(&self.uid).cloned();
+        let (Some(evicted), Some(pod)) = (requested, self.desired.newest()) else { return };
+        if self.observed.evicted.is_none() && !spec::has_terminated(&pod) {
             for observation in outcome::on_eviction(&pod, &self.observed, evicted) {
                 if let Observation::Evicted(evicted) = &observation {
                     events::warning(&self.context, &pod, None, "Evicted", evicted.message.clone());
@@ -285,32 +287,33 @@ impl Worker {
         }
     }
 
-    /// Begins everything that is due. Out: the time of the next look, and whether anything is to be done now.
-    fn act(&mut self) -> (Option<Instant>, bool) {
+    /// Starts all due actions. Returns the next wake-up time and whether `step` returned any
+    /// action.
+    fn start_due_actions(&mut self) -> (Option<Instant>, bool) {
         let now = self.context.clock.now();
         clock_jump::adjust(&mut self.observed, now);
         let instant = Instant::now();
         let pod = self.desired.newest();
-        self.withdrawal.set(pod.as_deref().is_none_or(|pod| outcome::stop(pod, &self.observed, now).is_some()));
-        if !self.pulling.is_empty() && pod.as_deref().is_some_and(spec::has_ended) {
+        self.cancellation.set(pod.as_deref().is_none_or(|pod| outcome::stop_reason(pod, &self.observed, now).is_some()));
+        if !self.pulling.is_empty() && pod.as_deref().is_some_and(spec::has_terminated) {
             self.pulling = JoinSet::new();
         }
         let mut wake: Option<Instant> = None;
-        // Asked once: who holds a status back must also wake up for it.
-        let silent_until = self.status_delay.until().filter(|time| *time > instant);
-        let actions = match silent_until {
-            Some(_) => step_in_silence(pod.as_deref(), &self.observed, now),
+        // Read this once, so that a delayed status always has a matching wake-up.
+        let delayed_until = self.status_delay.until().filter(|time| *time > instant);
+        let actions = match delayed_until {
+            Some(_) => step_with_status_delayed(pod.as_deref(), &self.observed, now),
             None => step(pod.as_deref(), &self.observed, now),
         };
         let pending = !actions.is_empty();
         for action in actions {
-            self.begin(action, pod.as_ref(), now, instant, &mut wake);
+            self.start_action(action, pod.as_ref(), now, instant, &mut wake);
         }
-        self.follow_running(pod.as_ref());
+        self.watch_exits(pod.as_ref());
         self.refresh_volumes(pod.as_ref());
         self.save(instant);
         let gates = [&self.status, &self.delete, &self.signal, &self.save].map(Gate::opens_at);
-        for time in gates.into_iter().chain([silent_until]) {
+        for time in gates.into_iter().chain([delayed_until]) {
             if let Some(time) = time.filter(|time| *time > instant) {
                 wake = Some(wake.map_or(time, |earlier| earlier.min(time)));
             }

@@ -1,7 +1,6 @@
-//! The volumes of one Pod on this machine, which its containers share.
+//! Coordinates volume setup between the containers of one Pod.
 //!
-//! In: what a container mounts, or the Pod as a whole. Out: directories and files, or the first volume that cannot be made. Never: two who
-//! write at a time; a second look at what other containers mount (what was there once stays).
+//! Writes are serialized, and volumes that only other containers mount are checked once per Pod.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,72 +8,77 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_client::error_log::plain;
+use piecework_client::error_log::format_api_error;
 use tokio::sync::OnceCell;
 
 use super::sources;
 use crate::context::Context;
 use crate::host::disk;
 use crate::pod::spec::all_containers;
-use crate::resolve::projected::Origin;
-use crate::resolve::required_volumes::awaited;
-use crate::resolve::sources::Wanted;
-use crate::resolve::volumes::{Places, Preparation, Taken, preparations};
-use crate::resolve::{ConfigError, Unmade};
-use crate::volumes::tmpfs::Memory;
-use crate::volumes::token_pool::{SpareVolumes, TokenVolume};
+use crate::resolve::projected::VolumeInputs;
+use crate::resolve::required_volumes::required_volumes;
+use crate::resolve::sources::SourceRefs;
+use crate::resolve::volumes::{VolumeDirs, Preparation, SizeBudget, preparations};
+use crate::resolve::{ConfigError, ResolveError};
+use crate::volumes::tmpfs::Tmpfs;
+use crate::volumes::token_pool::{TokenVolumePool, TokenVolume};
 use crate::volumes::{atomic_writer, setup};
 
+/// Volume state shared by a Pod's containers.
 #[derive(Debug, Default)]
 pub struct PodVolumes {
-    /// Held while something is written. True: the Pod's files are being removed, and nobody may bring them back.
-    gone: Mutex<bool>,
-    /// Is waited for without a thread, before `gone`: a Pod has up to 256 containers, and the pool far fewer threads.
-    turn: tokio::sync::Mutex<()>,
-    /// Set when everything that `awaited` names was there.
-    all_there: OnceCell<()>,
-    /// Shared directories that were given to the Pod's group: once is enough.
-    given: Mutex<BTreeSet<PathBuf>>,
-    /// Nobody has written anything, in this agent's life or before. To find that out would take three looks at every new Pod's directory.
+    /// Held during writes. `true` once the Pod's files are being removed, so that a refresh does
+    /// not recreate them.
+    removed: Mutex<bool>,
+    /// Acquired asynchronously before `removed`, because a Pod can have 256 containers and the
+    /// blocking pool has far fewer threads.
+    queue: tokio::sync::Mutex<()>,
+    /// Set once all volumes from `required_volumes` are ready.
+    required_ready: OnceCell<()>,
+    /// Shared directories to which `fsGroup` has already been applied.
+    fs_group_applied: Mutex<BTreeSet<PathBuf>>,
+    /// `true` while no agent has written anything for this Pod. Saves three directory lookups per
+    /// new Pod.
     is_blank: AtomicBool,
-    /// The Pod's only volume, while it is as this agent has written it first.
-    untouched: Mutex<Option<TokenVolume>>,
+    /// The Pod's token volume, while it is unchanged since this agent wrote it.
+    reusable: Mutex<Option<TokenVolume>>,
 }
 
-/// Where the Pod's volumes are, and which of them have their files already.
-fn places(context: &Context, uid: &str) -> Places {
+/// Returns the Pod's volume directories and the volumes that are already written.
+fn volume_dirs(context: &Context, uid: &str) -> VolumeDirs {
     let files = context.paths.files(uid);
-    // Not handed to another thread: the files lie in memory, and the directory is not there before the Pod's first start.
-    let written = atomic_writer::written(&files);
-    Places { volumes: context.paths.volumes(uid), files, written }
+    // Cheap enough to run inline: the directory is on tmpfs and does not exist before the first
+    // start.
+    let written = atomic_writer::list_written(&files);
+    VolumeDirs { volumes: context.paths.volumes(uid), files, written }
 }
 
-/// What keeps a volume of the Pod from being made, as far as the API's objects tell. Nothing is made yet: a Pod that goes meanwhile leaves
-/// nothing behind.
-pub async fn missing(context: &Context, pod: &Pod) -> Option<Unmade> {
+/// Returns the first error that would block volume setup, based on API objects only. Creates
+/// nothing, so a Pod deleted in the meantime leaves no files.
+pub async fn find_missing(context: &Context, pod: &Pod) -> Option<ResolveError> {
     let spec = pod.spec.as_ref()?;
-    let places = places(context, pod.metadata.uid.as_deref().unwrap_or_default());
+    let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
     let mounts = all_containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
     let mounted: BTreeSet<&str> = mounts.map(|mount| mount.name.as_str()).collect();
-    // One at a time, so that no more lies in the server's memory than at a container's start.
+    // One volume at a time, to use no more memory than a container start does.
     for volume in spec.volumes.iter().flatten().filter(|volume| mounted.contains(volume.name.as_str())) {
-        let mut wanted = Wanted::default();
-        wanted.of_volume(volume);
-        // They can always be had, and are asked for when they are needed.
-        let tokens = std::mem::take(&mut wanted.tokens);
-        // A server that does not answer says nothing of volumes.
-        let mut fetched = sources::fetch(context, pod, &wanted).await.ok()?;
+        let mut refs = SourceRefs::default();
+        refs.add_volume(volume);
+        // Tokens are always available, so they are requested only when needed.
+        let tokens = std::mem::take(&mut refs.tokens);
+        // An API error does not mean that a volume is missing.
+        let mut fetched = sources::fetch(context, pod, &refs).await.ok()?;
         fetched.tokens.extend(tokens.into_iter().map(|token| ((token.volume, token.path), Vec::new())));
-        let from = Origin { pod, facts: &context.facts, sources: &fetched, taken: Taken::default() };
-        if let Err(unmade) = preparations(spec, &[volume], &from, &places) {
-            return Some(unmade);
+        let inputs = VolumeInputs { pod, facts: &context.facts, sources: &fetched, budget: SizeBudget::default() };
+        if let Err(error) = preparations(spec, &[volume], &inputs, &dirs) {
+            return Some(error);
         }
     }
     None
 }
 
 impl PodVolumes {
-    /// `has_files`: an earlier agent has left some of this Pod.
+    /// Creates the state. `has_files` is `true` if a previous agent left files of this Pod.
     pub fn new(has_files: bool) -> Self {
         PodVolumes { is_blank: AtomicBool::new(!has_files), ..PodVolumes::default() }
     }
@@ -83,102 +87,117 @@ impl PodVolumes {
         self.is_blank.load(Ordering::SeqCst)
     }
 
-    /// As `places`.
-    pub fn places(&self, context: &Context, uid: &str) -> Places {
+    /// Returns the Pod's volume directories, skipping the disk lookup if nothing was written yet.
+    pub fn dirs(&self, context: &Context, uid: &str) -> VolumeDirs {
         if !self.is_blank() {
-            return places(context, uid);
+            return volume_dirs(context, uid);
         }
-        Places { volumes: context.paths.volumes(uid), files: context.paths.files(uid), written: BTreeSet::new() }
+        VolumeDirs { volumes: context.paths.volumes(uid), files: context.paths.files(uid), written: BTreeSet::new() }
     }
 
-    /// For who may write.
+    /// Locks the volumes for writing, which makes them ineligible for reuse.
     pub fn lock(&self) -> MutexGuard<'_, bool> {
         self.lock_and_take().0
     }
 
-    /// The Pod's files are about to be removed. Out: a volume that could serve another Pod instead.
-    pub fn end(&self) -> Option<TokenVolume> {
-        let (mut gone, untouched) = self.lock_and_take();
-        *gone = true;
-        untouched
+    /// Marks the files as being removed and returns the token volume if it can be reused.
+    pub fn mark_removed(&self) -> Option<TokenVolume> {
+        let (mut removed, reusable) = self.lock_and_take();
+        *removed = true;
+        reusable
     }
 
     fn lock_and_take(&self) -> (MutexGuard<'_, bool>, Option<TokenVolume>) {
-        let gone = self.gone.lock().unwrap_or_else(PoisonError::into_inner);
-        (gone, self.untouched.lock().unwrap_or_else(PoisonError::into_inner).take())
+        let removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        (removed, self.reusable.lock().unwrap_or_else(PoisonError::into_inner).take())
     }
 
-    /// `disk::work` for what takes the lock.
-    pub async fn work<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> Result<T, String> {
-        let (volumes, _turn) = (Arc::clone(self), self.turn.lock().await);
-        disk::work(move || work(&volumes)).await
+    /// Runs a blocking closure that takes the write lock, one at a time per Pod.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the closure panics.
+    pub async fn run_blocking<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> Result<T, String> {
+        let (volumes, _guard) = (Arc::clone(self), self.queue.lock().await);
+        disk::run_blocking(move || work(&volumes)).await
     }
 
-    /// Makes what one container mounts. `files`: the Pod's directory in memory. `token`: where that is all, and may be a spare one.
-    pub fn make(
+    /// Sets up one container's volumes. `files` is the Pod's tmpfs directory. `token` is set if its
+    /// only volume may come from the pool.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first volume that cannot be set up.
+    pub fn set_up(
         &self,
-        memory: &Memory,
+        tmpfs: &Tmpfs,
         files: &Path,
         preparations: &[(String, Preparation)],
-        token: Option<(&SpareVolumes, TokenVolume)>,
-    ) -> Result<(), Unmade> {
-        let mut gone = self.lock();
-        *gone = false;
+        token: Option<(&TokenVolumePool, TokenVolume)>,
+    ) -> Result<(), ResolveError> {
+        let mut removed = self.lock();
+        *removed = false;
         let is_first = self.is_blank.swap(false, Ordering::SeqCst);
-        let Some((spares, token)) = token.filter(|_| is_first) else { return self.prepare(memory, files, preparations) };
-        if !spares.serve(files, &token) {
-            self.prepare(memory, files, preparations)?;
+        let Some((pool, token)) = token.filter(|_| is_first) else { return self.prepare(tmpfs, files, preparations) };
+        if !pool.reuse(files, &token) {
+            self.prepare(tmpfs, files, preparations)?;
         }
-        *self.untouched.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.reusable.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
         Ok(())
     }
 
-    fn prepare(&self, memory: &Memory, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), Unmade> {
-        let mut given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut open = false;
+    fn prepare(&self, tmpfs: &Tmpfs, files: &Path, preparations: &[(String, Preparation)]) -> Result<(), ResolveError> {
+        let mut fs_group_applied = self.fs_group_applied.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
-            let unmade = |why: String| Unmade::set_up(volume, why);
-            if !open && matches!(preparation, Preparation::Files { .. }) {
-                memory.open(files).map_err(unmade)?;
-                open = true;
+            let setup_error = |reason: String| ResolveError::set_up(volume, reason);
+            if !has_pod_dir && matches!(preparation, Preparation::Files { .. }) {
+                tmpfs.create_pod_dir(files).map_err(setup_error)?;
+                has_pod_dir = true;
             }
-            if let Some(why) = setup::fault_of_local(preparation) {
-                return Err(Unmade::Volume { step: "NewMounter initialization", volume: volume.clone(), why });
+            if let Some(reason) = setup::local_volume_error(preparation) {
+                return Err(ResolveError::Volume { step: "NewMounter initialization", volume: volume.clone(), reason });
             }
-            let made = match preparation {
-                // As upstream: a large one takes long, and what containers have made of its files since is theirs.
-                Preparation::Shared { path, kind, .. } if given.contains(path) => {
+            let result = match preparation {
+                // As upstream, apply `fsGroup` once: it is slow on large volumes and would undo
+                // changes made by containers.
+                Preparation::Shared { path, kind, .. } if fs_group_applied.contains(path) => {
                     setup::prepare(&Preparation::HostPath { path: path.clone(), kind: *kind })
                 }
                 _ => setup::prepare(preparation),
             };
-            made.map_err(unmade)?;
+            result.map_err(setup_error)?;
             if let Preparation::Shared { path, group: Some(_), .. } = preparation {
-                given.insert(path.clone());
+                fs_group_applied.insert(path.clone());
             }
         }
         Ok(())
     }
 
-    /// Returns when everything is there that other containers mount: as upstream, none starts before.
-    pub async fn complete(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), Unmade> {
-        self.all_there.get_or_try_init(|| self.make_awaited(context, pod, spec)).await?;
+    /// Sets up the volumes that other containers mount. As upstream, no container starts before
+    /// they are ready.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a source cannot be fetched or a volume cannot be set up. The next call retries.
+    pub async fn ensure_required(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), ResolveError> {
+        self.required_ready.get_or_try_init(|| self.set_up_required(context, pod, spec)).await?;
         Ok(())
     }
 
-    async fn make_awaited(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), Unmade> {
-        // One container's at a time, so that no more lies in the server's memory than at a container's start.
-        for own in awaited(spec) {
-            let mut wanted = Wanted::default();
-            own.iter().for_each(|volume| wanted.of_volume(volume));
-            let fetched = sources::fetch(context, pod, &wanted).await.map_err(|error| ConfigError(plain(&error)))?;
-            let places = places(context, pod.metadata.uid.as_deref().unwrap_or_default());
-            let from = Origin { pod, facts: &context.facts, sources: &fetched, taken: Taken::default() };
-            let preparations = preparations(spec, &own, &from, &places)?;
-            context.host_paths.answer(&preparations).await?;
-            let memory = context.memory.clone();
-            let made = self.work(move |volumes| volumes.make(&memory, &places.files, &preparations, None));
-            made.await.map_err(ConfigError)??;
+    async fn set_up_required(self: &Arc<Self>, context: &Context, pod: &Pod, spec: &PodSpec) -> Result<(), ResolveError> {
+        // One container's volumes at a time, to use no more memory than a container start does.
+        for group in required_volumes(spec) {
+            let mut refs = SourceRefs::default();
+            group.iter().for_each(|volume| refs.add_volume(volume));
+            let fetched = sources::fetch(context, pod, &refs).await.map_err(|error| ConfigError(format_api_error(&error)))?;
+            let dirs = volume_dirs(context, pod.metadata.uid.as_deref().unwrap_or_default());
+            let inputs = VolumeInputs { pod, facts: &context.facts, sources: &fetched, budget: SizeBudget::default() };
+            let preparations = preparations(spec, &group, &inputs, &dirs)?;
+            context.host_paths.check_responsive(&preparations).await?;
+            let tmpfs = context.memory.clone();
+            let result = self.run_blocking(move |volumes| volumes.set_up(&tmpfs, &dirs.files, &preparations, None));
+            result.await.map_err(ConfigError)??;
         }
         Ok(())
     }
@@ -194,22 +213,22 @@ mod tests {
     use crate::resolve::volumes::HostPathKind;
 
     #[test]
-    fn a_shared_volume_is_given_to_the_group_once_for_each_pod() {
+    fn applies_fs_group_once_per_pod() {
         let root = tempfile::tempdir().unwrap();
         let (volume, key) = (root.path().join("volume"), root.path().join("volume/key"));
         fs::create_dir(&volume).unwrap();
         fs::write(&key, "x").unwrap();
-        let memory = Memory::new(root.path().join("memory"), false);
+        let tmpfs = Tmpfs::new(root.path().join("memory"), false);
         let group = Some(nix::unistd::getegid().as_raw());
         let shared = Preparation::Shared { path: volume, kind: HostPathKind::Directory, group, on_mismatch: false };
         let preparations = [("v".to_owned(), shared)];
-        // The mode of the file after a container has begun, each after one that made it private.
-        let begin = |pod: &PodVolumes| {
+        // Makes the file private, starts a container and returns the file's resulting mode.
+        let start_container = |pod: &PodVolumes| {
             fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-            pod.make(&memory, &root.path().join("files"), &preparations, None).unwrap();
+            pod.set_up(&tmpfs, &root.path().join("files"), &preparations, None).unwrap();
             fs::metadata(&key).unwrap().permissions().mode() & 0o777
         };
         let pod = PodVolumes::default();
-        assert_eq!([begin(&pod), begin(&pod), begin(&PodVolumes::default())], [0o660, 0o600, 0o660]);
+        assert_eq!([start_container(&pod), start_container(&pod), start_container(&PodVolumes::default())], [0o660, 0o600, 0o660]);
     }
 }

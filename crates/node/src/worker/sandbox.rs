@@ -1,6 +1,5 @@
-//! Makes and removes the sandbox of a Pod, with what belongs to it on disk.
-//!
-//! In: the Pod or its uid. Out: one observation. Never: removes logs with the sandbox (they stay until the Pod object is gone).
+//! Creates and removes a Pod's sandbox and its files. Logs are kept until the Pod object is
+//! deleted.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,22 +7,22 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::{Error, SandboxStatus, resolver};
 
-use super::cancellation::Withdrawal;
+use super::cancellation::Cancellation;
 use crate::context::Context;
 use crate::context::events;
-use crate::context::permits::Making;
+use crate::context::permits::StartKind;
 use crate::host::disk;
 use crate::host::paths::uid_of_log_directory;
-use crate::pod::observed::{Observation, Volumes};
+use crate::pod::observed::{Observation, VolumeState};
 use crate::records;
 use crate::resolve::{dns, sandbox::sandbox_spec};
 use crate::volumes::setup;
 use crate::volumes::token_pool::TokenVolume;
 
-/// Namespaces, network, cgroup.
-pub async fn create(context: &Context, pod: &Pod, withdrawal: &Withdrawal) -> Observation {
-    match context.turns.make(pod, Making::Sandbox, withdrawal.unless(make(context, pod))).await {
-        None => Observation::SandboxFailed { message: "it was not wanted any more".into(), at: context.clock.now() },
+/// Creates the Pod's namespaces, network and cgroup.
+pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -> Observation {
+    match context.permits.run_start(pod, StartKind::Sandbox, cancellation.run_unless_cancelled(try_create(context, pod))).await {
+        None => Observation::SandboxFailed { message: "sandbox creation was cancelled".into(), at: context.clock.now() },
         Some(Ok(SandboxStatus { ip, created_at, .. })) => Observation::SandboxReady { ip, created_at },
         Some(Err(message)) => {
             events::warning(context, pod, None, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {message}"));
@@ -32,16 +31,16 @@ pub async fn create(context: &Context, pod: &Pod, withdrawal: &Withdrawal) -> Ob
     }
 }
 
-async fn make(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
+async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
     let own_network = spec.host_network != Some(true);
-    let cluster_names = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
-    let names = if own_network || cluster_names { context.network.ready().await? } else { None };
-    let host = match dns::needs_host(spec, names.as_ref()) {
-        true => disk::work(move || resolver::of_machine(own_network)).await?,
+    let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
+    let cluster_dns = if own_network || uses_cluster_dns { context.network.ensure_ready().await? } else { None };
+    let host = match dns::needs_host(spec, cluster_dns.as_ref()) {
+        true => disk::run_blocking(move || resolver::host_resolv_conf(own_network)).await?,
         false => String::new(),
     };
-    let mut specification = sandbox_spec(pod, names.as_ref(), &host)?;
+    let mut specification = sandbox_spec(pod, cluster_dns.as_ref(), &host)?;
     if !own_network {
         context.network.prepare_host_network().await;
         // Programs resolve their own host name, and the node's name need not resolve.
@@ -51,58 +50,60 @@ async fn make(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
     context.runtime.create_sandbox(&specification).await.map_err(|error| error.to_string())
 }
 
-/// The sandbox, what still runs in it, and the Pod's volumes. `token`: one that may serve another Pod.
+/// Removes the sandbox, its containers and the Pod's volumes. `token` is a volume to return to the
+/// pool.
 pub(super) async fn remove(context: &Context, uid: &str, token: Option<TokenVolume>) -> Observation {
     match context.runtime.remove_sandbox(uid).await {
         Ok(()) | Err(Error::NotFound(_)) => {}
         Err(error) => {
-            tracing::warn!(uid, %error, "cannot remove a sandbox yet");
+            tracing::warn!(uid, %error, "failed to remove sandbox; will retry");
             return Observation::SandboxRemoveFailed { at: context.clock.now() };
         }
     }
     if let Err(error) = remove_files(context, uid, token).await {
-        tracing::warn!(uid, %error, "cannot remove the volumes and the record of a Pod yet");
+        tracing::warn!(uid, %error, "failed to remove Pod volumes and record; will retry");
         return Observation::SandboxRemoveFailed { at: context.clock.now() };
     }
     Observation::SandboxRemoved
 }
 
-/// Those that containers write to. What stays is tried again with the sandbox.
+/// Removes the writable volumes. Anything left is retried when the sandbox is removed.
 pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
     let volumes = context.paths.volumes(uid);
-    let _ = disk::work(move || setup::remove_all(&volumes)).await;
-    Observation::Volumes(Volumes::Removed)
+    let _ = disk::run_blocking(move || setup::remove_all(&volumes)).await;
+    Observation::Volumes(VolumeState::Removed)
 }
 
-/// Volumes and the agent's record, at one go.
+/// Removes the Pod's volumes and record.
 async fn remove_files(context: &Context, uid: &str, token: Option<TokenVolume>) -> io::Result<()> {
     let (volumes, files, record) = (context.paths.volumes(uid), context.paths.files(uid), context.paths.record(uid));
     let memory = context.memory.clone();
-    let is_spare = token.is_some_and(|token| context.spare_volumes.keep(&files, token));
-    let last = !is_spare && memory.remove(&files)?;
-    // What lies in memory is small: handing it to another thread would cost more than the work. The disk is only looked at: a removal
-    // there, even of nothing, waits while it stands still.
-    if !last && !volumes.exists() && !record.exists() {
+    let is_pooled = token.is_some_and(|token| context.volume_pool.recycle(&files, token));
+    let was_last = !is_pooled && memory.remove(&files)?;
+    // The tmpfs files are small enough to remove inline. The disk is only checked here, because
+    // even a no-op removal blocks while it is stalled.
+    if !was_last && !volumes.exists() && !record.exists() {
         return Ok(());
     }
     let remove = move || {
         setup::remove_all(&volumes)?;
-        memory.close_empty()?;
+        memory.unmount_if_empty()?;
         records::remove(&record)
     };
-    disk::work(remove).await.map_err(io::Error::other)?
+    disk::run_blocking(remove).await.map_err(io::Error::other)?
 }
 
-/// The last traces of a Pod that is gone: volumes and `logs`. Those of a Pod that went unseen are looked for by its uid.
+/// Removes the volumes and logs of a deleted Pod. If `logs` is `None`, the log directory is found
+/// by UID.
 pub async fn discard(context: &Context, uid: &str, logs: Option<PathBuf>) -> Observation {
     if let Err(error) = remove_files(context, uid, None).await {
-        tracing::warn!(uid, %error, "cannot remove the volumes and the record of a Pod; the next start of the agent tries again");
+        tracing::warn!(uid, %error, "failed to remove Pod volumes and record; will retry at the next agent start");
     }
     let leftovers = match logs {
         Some(logs) => vec![logs],
         None => {
             let logs = context.paths.logs();
-            let names = disk::names(logs.clone()).await;
+            let names = disk::list_names(logs.clone()).await;
             names.iter().filter(|name| uid_of_log_directory(name) == Some(uid)).map(|name| logs.join(name)).collect()
         }
     };

@@ -1,58 +1,57 @@
-//! Starts one attempt of one container.
-//!
-//! In: the Pod, container and attempt that `step` chose. Out: one observation. Never: retries (the machine decides when).
+//! Starts one container attempt. Retries are scheduled by the state machine.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_client::error_log::plain;
+use piecework_client::error_log::format_api_error;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
 
-use super::cancellation::Withdrawal;
+use super::cancellation::Cancellation;
 use super::pod_volumes::PodVolumes;
 use super::{exit, sources};
 use crate::context::Context;
 use crate::context::events;
-use crate::context::permits::Making;
+use crate::context::permits::StartKind;
 use crate::host::disk;
-use crate::limits::LOGS_OF_EARLIER_RUNS;
+use crate::limits::MAX_PREVIOUS_LOGS;
 use crate::pod::attempt::AttemptState;
-use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, WITHDRAWN};
-use crate::resolve::Unmade;
-use crate::resolve::container::{Ingredients, container_spec};
+use crate::pod::observed::{FAILED_MOUNT, Observation, SANDBOX_CHANGED, CANCELLED};
+use crate::resolve::ResolveError;
+use crate::resolve::container::{ContainerInputs, container_spec};
 use crate::resolve::downward::NodeFacts;
-use crate::resolve::sources::{Wanted, wanted};
+use crate::resolve::sources::{SourceRefs, collect_refs};
 use crate::volumes::env_files;
-use crate::volumes::setup::is_quick;
+use crate::volumes::setup::can_run_inline;
 use crate::volumes::token_pool::TokenVolume;
 
-const CONFIG: &str = "CreateContainerConfigError";
-const CREATE: &str = "CreateContainerError";
+const CONFIG_ERROR: &str = "CreateContainerConfigError";
+const CREATE_ERROR: &str = "CreateContainerError";
 
-/// A container whose processes another one is to see.
+/// The container whose PID namespace an ephemeral container joins.
 #[derive(Debug, Clone)]
 pub struct Target {
     pub name: String,
-    /// Of its run; `None`: it does not run.
+    /// ID of its running attempt, if any.
     pub id: Option<String>,
 }
 
-/// What the worker of a Pod knows of a start beside the Pod itself.
-pub struct Circumstances {
+/// Worker state needed to start a container.
+pub struct StartParams {
     pub pod_ip: Option<String>,
     pub target: Option<Target>,
     pub volumes: Arc<PodVolumes>,
-    pub withdrawal: Withdrawal,
+    pub cancellation: Cancellation,
 }
 
-/// Resolves everything, prepares volumes, starts.
-pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt: u32, circumstances: Circumstances) -> Observation {
-    match try_start(context, pod, container, attempt, circumstances).await {
+/// Resolves the container's spec, sets up its volumes and starts it.
+pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt: u32, params: StartParams) -> Observation {
+    match try_start(context, pod, container, attempt, params).await {
         Ok(status) => {
             let name = container.name.as_str();
-            // One that has ended already is not waited for any more.
+            // No exit watcher runs for a container that has already exited, so fill in its message
+            // here.
             let state = match status.state {
                 ContainerState::Exited(exit) => {
                     let log = context.paths.log(pod, name, attempt);
@@ -62,9 +61,9 @@ pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt:
             };
             match &state {
                 ContainerState::Exited(exit) if exit.start_error.is_some() => {
-                    let why = exit.start_error.clone().unwrap_or_default();
+                    let error = exit.start_error.clone().unwrap_or_default();
                     events::normal(context, pod, name, "Created", format!("Created container: {name}"));
-                    events::warning(context, pod, Some(name), "Failed", format!("Error: {why}"));
+                    events::warning(context, pod, Some(name), "Failed", format!("Error: {error}"));
                 }
                 _ => {
                     events::normal(context, pod, name, "Created", format!("Created container: {name}"));
@@ -83,16 +82,16 @@ pub async fn start(context: &Context, pod: &Pod, container: &Container, attempt:
         Err((reason, message)) => {
             if reason == FAILED_MOUNT {
                 events::warning(context, pod, None, FAILED_MOUNT, message.clone());
-            } else if reason != WITHDRAWN {
+            } else if reason != CANCELLED {
                 events::warning(context, pod, Some(&container.name), "Failed", format!("Error: {message}"));
             }
-            Observation::StartRefused { container: container.name.clone(), attempt, reason, message, at: context.clock.now() }
+            Observation::StartFailed { container: container.name.clone(), attempt, reason, message, at: context.clock.now() }
         }
     }
 }
 
-/// Removes the logs of runs before `oldest`: of a container that is restarted for ever only so many are kept.
-fn forget_logs(directory: &Path, oldest: u32) -> io::Result<()> {
+/// Removes the logs of attempts before `oldest`, to bound the disk usage of a restarting container.
+fn prune_logs(directory: &Path, oldest: u32) -> io::Result<()> {
     if !directory.exists() {
         return Ok(());
     }
@@ -107,11 +106,11 @@ fn forget_logs(directory: &Path, oldest: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Reason and message of a start that was refused.
-fn refusal(unmade: Unmade) -> (&'static str, String) {
-    match unmade {
-        Unmade::Config(error) => (CONFIG, error.0),
-        volume @ (Unmade::Volume { .. } | Unmade::Claim { .. }) => (FAILED_MOUNT, volume.to_string()),
+/// Converts an error into the reason and message of a failed start.
+fn to_start_failure(error: ResolveError) -> (&'static str, String) {
+    match error {
+        ResolveError::Config(error) => (CONFIG_ERROR, error.0),
+        volume @ (ResolveError::Volume { .. } | ResolveError::Claim { .. }) => (FAILED_MOUNT, volume.to_string()),
     }
 }
 
@@ -120,12 +119,12 @@ async fn try_start(
     pod: &Pod,
     container: &Container,
     attempt: u32,
-    Circumstances { pod_ip, target, volumes, withdrawal }: Circumstances,
+    StartParams { pod_ip, target, volumes, cancellation }: StartParams,
 ) -> Result<ContainerStatus, (&'static str, String)> {
-    let config = |message: String| (CONFIG, message);
-    let create = |message: String| (CREATE, message);
+    let config = |message: String| (CONFIG_ERROR, message);
+    let create = |message: String| (CREATE_ERROR, message);
     let pod_spec = pod.spec.as_ref().ok_or_else(|| config("the Pod has no spec".to_owned()))?;
-    volumes.complete(context, pod, pod_spec).await.map_err(refusal)?;
+    volumes.ensure_required(context, pod, pod_spec).await.map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
     let image = context
         .images
@@ -133,14 +132,14 @@ async fn try_start(
         .await
         .map_err(|error| create(error.to_string()))?
         .ok_or_else(|| create(format!("image {reference:?} was removed before the container started")))?;
-    let wanted = Wanted { has_no_tokens_yet: volumes.is_blank(), ..wanted(pod_spec, container) };
-    let mut sources = sources::fetch(context, pod, &wanted).await.map_err(|error| config(plain(&error)))?;
+    let refs = SourceRefs { has_no_tokens_yet: volumes.is_blank(), ..collect_refs(pod_spec, container) };
+    let mut sources = sources::fetch(context, pod, &refs).await.map_err(|error| config(format_api_error(&error)))?;
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     sources.file_values = env_files::read_values(container, context.paths.volumes(uid)).await.map_err(config)?;
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let links = context.network.links(namespace, host_network, pod_spec.enable_service_links != Some(false)).await.map_err(config)?;
-    let ingredients = Ingredients {
+    let inputs = ContainerInputs {
         pod,
         container,
         attempt,
@@ -148,34 +147,34 @@ async fn try_start(
         sources: &sources,
         facts: &NodeFacts { pod_ip, ..context.facts.clone() },
         links: &links,
-        volumes: volumes.places(context, uid),
+        volumes: volumes.dirs(context, uid),
         seccomp_profiles: context.paths.seccomp_profiles(),
         log_path: context.paths.log(pod, &container.name, attempt),
     };
-    let sees_processes_of = match target {
+    let target_container = match target {
         Some(Target { name, id: None }) => return Err(config(format!("unable to find target container {name}"))),
         target => target.and_then(|target| target.id),
     };
-    let (specification, plan) = container_spec(&ingredients).map_err(refusal)?;
-    context.host_paths.answer(&plan.preparations).await.map_err(refusal)?;
-    if attempt > LOGS_OF_EARLIER_RUNS {
+    let (specification, plan) = container_spec(&inputs).map_err(to_start_failure)?;
+    context.host_paths.check_responsive(&plan.preparations).await.map_err(to_start_failure)?;
+    if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
-        let forget = move || forget_logs(&logs, attempt - LOGS_OF_EARLIER_RUNS).map_err(|error| format!("{}: {error}", logs.display()));
-        disk::work(forget).await.flatten().map_err(create)?;
+        let prune = move || prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS).map_err(|error| format!("{}: {error}", logs.display()));
+        disk::run_blocking(prune).await.flatten().map_err(create)?;
     }
     let (memory, files) = (context.memory.clone(), context.paths.files(uid));
-    let is_quick = is_quick(pod_spec, &plan.preparations) && memory.is_ready();
-    let (spares, token) = (Arc::clone(&context.spare_volumes), TokenVolume::of(pod, &plan.preparations));
+    let inline = can_run_inline(pod_spec, &plan.preparations) && memory.is_ready();
+    let (pool, token) = (Arc::clone(&context.volume_pool), TokenVolume::from_pod(pod, &plan.preparations));
     let prepare = move |volumes: &PodVolumes| {
-        volumes.make(&memory, &files, &plan.preparations, token.map(|token| (&*spares, token))).map_err(refusal)?;
-        crate::volumes::mount_points::make(&plan.mounts, &files)
-            .map_err(|error| create(format!("make a place for a volume in another: {error}")))
+        volumes.set_up(&memory, &files, &plan.preparations, token.map(|token| (&*pool, token))).map_err(to_start_failure)?;
+        crate::volumes::mount_points::create(&plan.mounts, &files)
+            .map_err(|error| create(format!("failed to create a nested mount point: {error}")))
     };
-    if is_quick { prepare(&volumes) } else { volumes.work(prepare).await.map_err(create)? }?;
-    let specification = ContainerSpec { sees_processes_of, ..specification };
-    let started = context.turns.make(pod, Making::Container, withdrawal.unless(context.runtime.start_container(&specification)));
-    started.await.ok_or((WITHDRAWN, String::new()))?.map_err(|error| match error {
-        piecework_runtime::Error::NotFound(what) if what == uid => (SANDBOX_CHANGED, "the Pod's sandbox has died; it is made anew".into()),
+    if inline { prepare(&volumes) } else { volumes.run_blocking(prepare).await.map_err(create)? }?;
+    let specification = ContainerSpec { target_container, ..specification };
+    let started = context.permits.run_start(pod, StartKind::Container, cancellation.run_unless_cancelled(context.runtime.start_container(&specification)));
+    started.await.ok_or((CANCELLED, String::new()))?.map_err(|error| match error {
+        piecework_runtime::Error::NotFound(id) if id == uid => (SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated".into()),
         error => create(error.to_string()),
     })
 }

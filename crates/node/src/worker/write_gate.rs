@@ -1,12 +1,11 @@
-//! A write that is under way, or has to wait after a failure.
-//!
-//! In: what became of the last try. Out: whether the next may begin, and when. Never: two at a time; a failure that is tried again at once.
+//! Allows one write at a time and backs off after failures.
 
 use piecework_client::backoff::{Backoff, RetryLimits};
 use tokio::time::Instant;
 
 use crate::limits::{WRITE_RETRY_BASE, WRITE_RETRY_CAP};
 
+/// The in-flight and backoff state of one kind of write.
 pub struct Gate {
     busy: bool,
     not_before: Option<Instant>,
@@ -18,16 +17,17 @@ impl Gate {
         Gate { busy: false, not_before: None, backoff: Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: WRITE_RETRY_CAP }) }
     }
 
+    /// Returns `true` if a new write may start.
     pub fn is_open(&self, now: Instant) -> bool {
-        !self.busy && !self.waits(now)
+        !self.busy && !self.is_backing_off(now)
     }
 
-    /// After a failure, whatever else is under way.
-    pub fn waits(&self, now: Instant) -> bool {
+    /// Returns `true` during the backoff after a failure, even if a write is in flight.
+    pub fn is_backing_off(&self, now: Instant) -> bool {
         self.opens_at().is_some_and(|time| time > now)
     }
 
-    /// When a failure is tried again.
+    /// Returns when the backoff ends, if the last write failed.
     pub fn opens_at(&self) -> Option<Instant> {
         self.not_before
     }
@@ -36,11 +36,11 @@ impl Gate {
         self.busy = true;
     }
 
-    pub fn succeeded(&mut self) {
+    pub fn record_success(&mut self) {
         *self = Gate::new();
     }
 
-    pub fn failed(&mut self, now: Instant) {
+    pub fn record_failure(&mut self, now: Instant) {
         self.busy = false;
         self.not_before = Some(now + self.backoff.fail());
     }
@@ -51,16 +51,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_at_a_time_and_not_at_once_after_a_failure() {
+    fn serializes_writes_and_backs_off() {
         let now = Instant::now();
         let mut gate = Gate::new();
         assert!(gate.is_open(now));
         gate.begin();
-        assert!(!gate.is_open(now) && !gate.waits(now));
-        gate.failed(now);
-        assert!(!gate.is_open(now) && gate.waits(now));
+        assert!(!gate.is_open(now) && !gate.is_backing_off(now));
+        gate.record_failure(now);
+        assert!(!gate.is_open(now) && gate.is_backing_off(now));
         assert!(gate.is_open(now + WRITE_RETRY_CAP));
-        gate.succeeded();
+        gate.record_success();
         assert!(gate.is_open(now));
     }
 }

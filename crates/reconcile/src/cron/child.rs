@@ -1,8 +1,7 @@
-//! The Job that a CronJob creates for a planned time (spec/jobs.md 7.6), and how the status refers to it.
-//!
-//! In: the CronJob, a planned time. Out: a Job whose name is the lock against a second one. Never: a change of the template.
+//! Builds the Job for a CronJob's scheduled time and its status entry (spec/jobs.md 7.6). The Job's
+//! deterministic name prevents duplicates.
 
-use super::{history, schedule::Times};
+use super::{history, schedule::RunTimes};
 use crate::{job::indexed, ownership};
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::{
@@ -14,7 +13,7 @@ use k8s_openapi::{
 };
 use piecework_api::{cron::Pattern, names};
 
-/// Annotation of a Job: the time it was planned for, in the CronJob's zone.
+/// Job annotation with the scheduled time, in the CronJob's time zone.
 pub const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 const MINUTE: i64 = 60;
@@ -24,29 +23,30 @@ const MINUTE: i64 = 60;
 /// Runs less than a minute apart would share that name, so theirs end in seconds since 1970. Where
 /// these ten digits make the hostnames of an Indexed Job too long, they are written in hexadecimal,
 /// which is as short as the minutes.
-pub fn name(cron_job: &CronJob, times: &Times, planned: Timestamp) -> String {
-    let [minutes, seconds, hexadecimal] = candidate_names(cron_job, planned);
+pub fn name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> String {
+    let [minutes, seconds, hexadecimal] = candidate_names(cron_job, scheduled);
     if !matches!(times.pattern, Pattern::Every(interval) if interval < MINUTE) {
         return minutes;
     }
-    let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::indexed(spec));
+    let indexed = cron_job.spec.job_template.spec.as_ref().filter(|spec| indexed::is_indexed(spec));
     let last_index = indexed.map(|spec| spec.completions.unwrap_or(1).max(1) - 1);
     if last_index.is_none_or(|index| names::dns_label(&format!("{seconds}-{index}")).is_empty()) { seconds } else { hexadecimal }
 }
 
-fn candidate_names(cron_job: &CronJob, planned: Timestamp) -> [String; 3] {
-    let (prefix, seconds) = (cron_job.metadata.name.as_deref().unwrap_or_default(), planned.as_second());
+fn candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3] {
+    let (prefix, seconds) = (cron_job.metadata.name.as_deref().unwrap_or_default(), scheduled.as_second());
     [format!("{prefix}-{}", seconds.div_euclid(MINUTE)), format!("{prefix}-{seconds}"), format!("{prefix}-{seconds:x}")]
 }
 
-pub fn job(cron_job: &CronJob, times: &Times, planned: Timestamp) -> Job {
+/// Builds the Job for the `scheduled` time from the CronJob's template.
+pub fn build_job(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> Job {
     let template = &cron_job.spec.job_template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut annotations = meta.annotations.unwrap_or_default();
-    annotations.insert(SCHEDULED_TIMESTAMP.into(), written(cron_job, times, planned));
+    annotations.insert(SCHEDULED_TIMESTAMP.into(), format_timestamp(cron_job, times, scheduled));
     let metadata = ObjectMeta {
         namespace: cron_job.metadata.namespace.clone(),
-        name: Some(name(cron_job, times, planned)),
+        name: Some(name(cron_job, times, scheduled)),
         labels: meta.labels,
         annotations: Some(annotations),
         owner_references: Some(vec![ownership::controlled_by(cron_job)]),
@@ -55,49 +55,51 @@ pub fn job(cron_job: &CronJob, times: &Times, planned: Timestamp) -> Job {
     Job { metadata, spec: template.spec.clone(), status: None }
 }
 
-/// RFC 3339 with the offset of the CronJob's zone; UTC when it has none.
-fn written(cron_job: &CronJob, times: &Times, planned: Timestamp) -> String {
-    let named = cron_job.spec.time_zone.is_some();
-    let offset = if named { times.zone.to_offset(planned) } else { TimeZone::UTC.to_offset(planned) };
+/// Formats the time as RFC 3339 in the CronJob's time zone, or UTC if it has none.
+fn format_timestamp(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) -> String {
+    let has_zone = cron_job.spec.time_zone.is_some();
+    let offset = if has_zone { times.zone.to_offset(scheduled) } else { TimeZone::UTC.to_offset(scheduled) };
     if offset.is_zero() {
-        return planned.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        return scheduled.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     }
-    planned.to_zoned(TimeZone::fixed(offset)).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
+    scheduled.to_zoned(TimeZone::fixed(offset)).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
 }
 
-/// The time that this controller made the Job for; None for one that somebody else made. Name and annotation must agree.
-pub fn planned_for(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
-    let planned: Timestamp = job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
-    candidate_names(cron_job, planned).contains(job.metadata.name.as_ref()?).then_some(planned)
+/// Returns the time that the Job was scheduled for, or `None` if this controller did not create it.
+/// The name and annotation must agree.
+pub fn scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> {
+    let scheduled: Timestamp = job.metadata.annotations.as_ref()?.get(SCHEDULED_TIMESTAMP)?.parse().ok()?;
+    candidate_names(cron_job, scheduled).contains(job.metadata.name.as_ref()?).then_some(scheduled)
 }
 
-/// Whether the CronJob controls the Job: the UID decides, not the name.
-pub fn controlled(cron_job: &CronJob, job: &Job) -> bool {
+/// Returns `true` if the CronJob is the Job's controller, matching by UID.
+pub fn is_controlled(cron_job: &CronJob, job: &Job) -> bool {
     ownership::controller(&job.metadata).is_some_and(|owner| owner.kind == "CronJob" && owner.uid == ownership::uid(&cron_job.metadata))
 }
 
-/// The status once the Job for `planned` exists: it is listed while it runs.
-pub fn started(status: &CronJobStatus, job: &Job, planned: Timestamp) -> CronJobStatus {
+/// Returns the status after creating the Job for `scheduled`. An unfinished Job is added to
+/// `active`.
+pub fn with_started_job(status: &CronJobStatus, job: &Job, scheduled: Timestamp) -> CronJobStatus {
     let mut status = status.clone();
-    note_time(&mut status, planned);
+    advance_schedule_time(&mut status, scheduled);
     let uid = ownership::uid(&job.metadata);
     let active = status.active.get_or_insert_default();
     if history::succeeded(job).is_none() && !active.iter().any(|entry| entry.uid.as_deref() == Some(uid)) {
-        active.push(entry(job));
+        active.push(active_entry(job));
     }
     status.active = status.active.filter(|active| !active.is_empty());
     status
 }
 
-/// The last planned time never goes back.
-pub(super) fn note_time(status: &mut CronJobStatus, planned: Timestamp) {
-    if status.last_schedule_time.as_ref().is_none_or(|last| last.0 < planned) {
-        status.last_schedule_time = Some(Time(planned));
+/// Advances `lastScheduleTime`, never moving it backwards.
+pub(super) fn advance_schedule_time(status: &mut CronJobStatus, scheduled: Timestamp) {
+    if status.last_schedule_time.as_ref().is_none_or(|last| last.0 < scheduled) {
+        status.last_schedule_time = Some(Time(scheduled));
     }
 }
 
-/// The Job in `status.active`.
-pub(super) fn entry(job: &Job) -> ObjectReference {
+/// Builds the Job's entry for `status.active`.
+pub(super) fn active_entry(job: &Job) -> ObjectReference {
     ObjectReference {
         api_version: Some("batch/v1".into()),
         kind: Some("Job".into()),

@@ -3,7 +3,7 @@
 
 use super::{
     Event, annotation,
-    schedule::{AffectedTime, ClockChange, Times},
+    schedule::{AffectedTime, ClockChange, RunTimes},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
@@ -26,7 +26,7 @@ pub(super) fn policy(cron_job: &CronJob) -> Result<DaylightSaving, Event> {
 }
 
 /// Reports the latest time since the last run that the policy left without a run.
-pub(super) fn report_omitted(times: &Times, now: Timestamp) -> Option<Event> {
+pub(super) fn report_omitted(times: &RunTimes, now: Timestamp) -> Option<Event> {
     let omitted = match times.daylight_saving {
         DaylightSaving::WallClock => ClockChange::Forward,
         DaylightSaving::OnceADay => ClockChange::Back,
@@ -35,7 +35,7 @@ pub(super) fn report_omitted(times: &Times, now: Timestamp) -> Option<Event> {
 }
 
 /// Reports a run that starts at `planned` because of a clock change.
-pub(super) fn report_started(times: &Times, planned: Timestamp) -> Option<Event> {
+pub(super) fn report_started(times: &RunTimes, planned: Timestamp) -> Option<Event> {
     let started = match times.daylight_saving {
         DaylightSaving::WallClock => ClockChange::Back,
         DaylightSaving::OnceADay => ClockChange::Forward,
@@ -43,7 +43,7 @@ pub(super) fn report_started(times: &Times, planned: Timestamp) -> Option<Event>
     times.affected_at(planned).filter(|time| time.change == started).map(|time| describe(times, time))
 }
 
-fn describe(times: &Times, time: AffectedTime) -> Event {
+fn describe(times: &RunTimes, time: AffectedTime) -> Event {
     let local = format!("{} ({})", time.local.strftime("%Y-%m-%d %H:%M"), times.zone.iana_name().unwrap_or("local time"));
     let advice = format!("Annotate the CronJob with {DAYLIGHT_SAVING}=once-a-day to run once on such days");
     match (times.daylight_saving, time.change) {

@@ -22,7 +22,7 @@ fn follow(schedule: &str, zone: &str, policy: &str, from: &str) -> Vec<String> {
         }
         if let Some(Stage::Start(start)) = plan.stages.last() {
             log.push(format!("{} run", start.planned.strftime("%H:%M")));
-            child::note_time(cron.status.as_mut().unwrap(), start.planned);
+            child::advance_schedule_time(cron.status.as_mut().unwrap(), start.planned);
         }
         now = plan.requeue_at.unwrap();
     }

@@ -1,6 +1,4 @@
-//! Finished Jobs beyond the history limits (spec/jobs.md 7.5).
-//!
-//! In: limits, the CronJob's Jobs. Out: those to delete, oldest first. Never: a Job that runs, or one that is being deleted.
+//! Selects finished Jobs that exceed a CronJob's history limits (spec/jobs.md 7.5).
 
 use crate::{
     job::conditions::{self, COMPLETE},
@@ -9,18 +7,20 @@ use crate::{
 use k8s_openapi::api::batch::v1::{CronJobSpec, Job};
 use std::sync::Arc;
 
-/// Whether the Job has ended well; None while it runs.
+/// Returns whether the Job succeeded, or `None` if it is still running.
 pub fn succeeded(job: &Job) -> Option<bool> {
-    let complete = job.status.as_ref().is_some_and(|status| conditions::holds(status, COMPLETE).is_some());
-    conditions::finished(job).then_some(complete)
+    let complete = job.status.as_ref().is_some_and(|status| conditions::find_true(status, COMPLETE).is_some());
+    conditions::is_finished(job).then_some(complete)
 }
 
-pub fn surplus(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<ObjectRef> {
+/// Returns the finished Jobs to delete, oldest first within each limit. Jobs that are already being
+/// deleted count towards the limit but are not returned.
+pub fn jobs_over_limit(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<ObjectRef> {
     [(true, spec.successful_jobs_history_limit), (false, spec.failed_jobs_history_limit)]
         .into_iter()
-        .filter_map(|(well, limit)| Some((well, usize::try_from(limit?).ok()?)))
-        .flat_map(|(well, limit)| {
-            let mut finished: Vec<&Arc<Job>> = children.iter().copied().filter(|job| succeeded(job) == Some(well)).collect();
+        .filter_map(|(success, limit)| Some((success, usize::try_from(limit?).ok()?)))
+        .flat_map(|(success, limit)| {
+            let mut finished: Vec<&Arc<Job>> = children.iter().copied().filter(|job| succeeded(job) == Some(success)).collect();
             finished.sort_by_key(|job| {
                 let started = job.status.as_ref().and_then(|status| status.start_time.as_ref()).map(|time| time.0);
                 (started.is_none(), started, job.metadata.name.clone())
@@ -29,6 +29,6 @@ pub fn surplus(spec: &CronJobSpec, children: &[&Arc<Job>]) -> Vec<ObjectRef> {
             finished
         })
         .filter(|job| job.metadata.deletion_timestamp.is_none())
-        .map(|job| ObjectRef::of(&job.metadata))
+        .map(|job| ObjectRef::from_meta(&job.metadata))
         .collect()
 }

@@ -1,30 +1,33 @@
-//! Which planned time to make up for (spec/jobs.md 7.4): never more than one.
+//! Determines which scheduled run is due (spec/jobs.md 7.4).
 //!
-//! In: all planned times, since when they count, the time. Out: the run to do. Never: whether it may run (concurrency is decided later).
+//! Only the most recent missed run is started. The caller applies the concurrency policy.
 
-use super::schedule::Times;
+use super::schedule::RunTimes;
 use jiff::{SignedDuration, Timestamp};
 
-/// More missed runs than this are told (spec/jobs.md, appendix B).
-pub const MANY_MISSED: i64 = 100;
+/// A `TooManyMissedTimes` Event is emitted above this many missed runs (spec/jobs.md, appendix B).
+pub const MISSED_RUNS_WARNING_THRESHOLD: i64 = 100;
 
+/// The result of checking a schedule for a due run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing is due until the next planned time.
+    /// No run is due yet.
     Nothing,
-    /// No planned time within the bound of the search.
+    /// The schedule has no match within the search horizon.
     Never,
-    /// The latest planned time, and an estimate of how many were missed (0: none).
+    /// The latest scheduled time is due. `missed` estimates the number of missed runs.
     Run { planned: Timestamp, missed: i64 },
-    /// The latest planned time is past its starting deadline.
+    /// The latest scheduled time is past its starting deadline.
     TooLate { planned: Timestamp },
 }
 
-/// `since`: the last planned time that was started, the last edit or the creation. Two planned
-/// times are never closer than a second, so the rule about closer ones has no case here.
-pub fn due(times: &Times, since: Timestamp, deadline_seconds: Option<i64>, now: Timestamp) -> Due {
+/// Finds the run that is due at `now`.
+///
+/// `since` is the time of the last run, the last schedule edit or the creation. Scheduled times are
+/// at least a second apart, so upstream's check for shorter intervals is not needed.
+pub fn find_due_run(times: &RunTimes, since: Timestamp, deadline_seconds: Option<i64>, now: Timestamp) -> Due {
     let earliest =
-        deadline_seconds.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok()).map_or(since, |cut| cut.max(since));
+        deadline_seconds.and_then(|seconds| now.checked_sub(SignedDuration::from_secs(seconds)).ok()).map_or(since, |cutoff| cutoff.max(since));
     let Some(first) = times.next(earliest) else { return Due::Never };
     if now < first {
         return match times.latest(since, now) {

@@ -1,43 +1,44 @@
-//! What one reconciliation of a CronJob wants done, as a value.
+//! The output of a CronJob reconciliation.
 //!
-//! In: what was decided. Out: Events, stages in order, and when to look again, for an applier. Never: an action that depends on a later
-//! stage.
-//!
-//! The applier stops at the first stage that fails (but see `DeleteHistory`), and the next reconciliation carries on.
+//! Stages are applied in order. The applier stops at the first failure, except in
+//! [`Stage::DeleteHistory`], and the next reconciliation resumes from there.
 
 use super::daylight_saving::{ADJUSTED, REPEATED, SKIPPED};
 use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{CronJobStatus, Job};
 
-/// What to tell at once, stages in order, and when to look again without an event.
+/// The actions computed by one reconciliation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
+    /// Events to emit immediately.
     pub events: Vec<Event>,
     pub stages: Vec<Stage>,
-    /// None: nothing to do until something changes.
+    /// When to reconcile again. `None` waits for a change.
     pub requeue_at: Option<Timestamp>,
 }
 
+/// One step of a [`Plan`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Stage {
-    /// PUT of `/status` on the CronJob's resourceVersion; the Events are told once it is stored.
+    /// Updates `/status`, conditional on the CronJob's resourceVersion, then emits `events`.
     WriteStatus { status: CronJobStatus, events: Vec<Event> },
-    /// Background DELETE with a UID precondition; a missing Job counts as done. Tells SuccessfulDelete or FailedDelete per Job.
+    /// Deletes Jobs with background propagation and a UID precondition, ignoring missing ones.
+    /// Emits `SuccessfulDelete` or `FailedDelete` for each.
     DeleteJobs(Vec<ObjectRef>),
-    /// The same for finished Jobs. If it fails the next stages follow all the same: one Job that must stay would stop all runs. It comes
-    /// before them because it may make room in a quota.
+    /// Like `DeleteJobs`, for finished Jobs. Runs before `Start` because it may free quota. Later
+    /// stages run even if it fails, so an undeletable Job cannot block the schedule.
     DeleteHistory(Vec<ObjectRef>),
-    /// Creates the Job, then writes the status that `started` makes of this one and the created Job. Tells SuccessfulCreate or
-    /// FailedCreate.
+    /// Creates the Job, then records it in the status. Emits `SuccessfulCreate` or `FailedCreate`.
     Start(Box<Start>),
 }
 
+/// A Job to create for a scheduled time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Start {
     pub job: Job,
     pub planned: Timestamp,
-    /// As it is before the Job exists.
+    /// The CronJob's status before the Job is created.
     pub status: CronJobStatus,
 }
 
@@ -56,10 +57,12 @@ impl Event {
         matches!(self.reason, "MissSchedule" | SKIPPED | REPEATED | ADJUSTED)
     }
 
+    /// Creates an Event of type `Normal`.
     pub fn normal(reason: &'static str, message: impl Into<String>) -> Self {
         Event { warning: false, reason, message: message.into() }
     }
 
+    /// Creates an Event of type `Warning`.
     pub fn warning(reason: &'static str, message: impl Into<String>) -> Self {
         Event { warning: true, reason, message: message.into() }
     }

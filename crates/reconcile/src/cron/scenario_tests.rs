@@ -1,8 +1,9 @@
-//! Cases of one reconciliation: policies, deadlines, history, status, events (spec/jobs.md 7.3 to 7.7, appendix C).
+//! Scenario tests for CronJob policies, deadlines, history, status and Events (spec/jobs.md 7.3 to
+//! 7.7, appendix C).
 #![allow(clippy::unwrap_used)]
 
 use super::{
-    child::{SCHEDULED_TIMESTAMP, started},
+    child::{SCHEDULED_TIMESTAMP, with_started_job},
     *,
 };
 use piecework_api::cron::annotations::SCHEDULE_CHANGED_AT;
@@ -16,12 +17,12 @@ pub fn settings() -> Settings {
     Settings { local_zone: TimeZone::UTC }
 }
 
-/// Created at 12:00:00; `more` is merged into the spec.
-pub fn cron_job(schedule: &str, more: Value, status: Value) -> CronJob {
+/// Builds a CronJob created at 12:00:00, with `overrides` merged into its spec.
+pub fn cron_job(schedule: &str, overrides: Value, status: Value) -> CronJob {
     let mut spec = json!({"schedule": schedule, "concurrencyPolicy": "Allow", "suspend": false, "successfulJobsHistoryLimit": 3,
         "failedJobsHistoryLimit": 1, "jobTemplate": {"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}, "spec": {"backoffLimit": 2,
         "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x"}]}}}}});
-    for (key, value) in more.as_object().unwrap() {
+    for (key, value) in overrides.as_object().unwrap() {
         spec[key] = value.clone();
     }
     piecework_codec::from_value(json!({"metadata": {"name": "hello", "namespace": "ns", "uid": "cron-uid", "resourceVersion": "5",
@@ -29,7 +30,7 @@ pub fn cron_job(schedule: &str, more: Value, status: Value) -> CronJob {
     .unwrap()
 }
 
-/// A Job of the CronJob: `ended` is Complete or Failed at a time, or None while it runs.
+/// Builds a child Job. `ended` is its terminal condition and time, or `None` if it is running.
 pub fn job(name: &str, started: Option<&str>, ended: Option<(&str, &str)>) -> Arc<Job> {
     let mut status = json!({});
     if let Some(time) = started {
@@ -51,7 +52,7 @@ pub fn job(name: &str, started: Option<&str>, ended: Option<(&str, &str)>) -> Ar
     )
 }
 
-fn listing(names: &[&str]) -> Value {
+fn status_with_active(names: &[&str]) -> Value {
     json!({"active": names.iter().map(|name| json!({"kind": "Job", "name": name, "namespace": "ns", "uid": format!("{name}-uid")})).collect::<Vec<_>>()})
 }
 
@@ -83,7 +84,7 @@ fn deleted(plan: &Plan) -> Vec<&str> {
 }
 
 #[test]
-fn a_planned_time_makes_a_job() {
+fn creates_job_at_scheduled_time() {
     let cron = cron_job("*/5 * * * *", json!({}), json!({}));
     let early = plan(&cron, &[], "12:04:59.999");
     assert_eq!((early.stages.len(), early.requeue_at), (0, Some(at("12:05:00.1"))));
@@ -100,8 +101,8 @@ fn a_planned_time_makes_a_job() {
                 "blockOwnerDeletion": true}]},
             "spec": {"backoffLimit": 2, "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "x"}]}}}})
     );
-    let stored: Job = Job { metadata: ObjectMetaOf::stored(job), ..job.clone() };
-    let after = started(status, &stored, *planned);
+    let stored: Job = Job { metadata: ServerMetadata::for_job(job), ..job.clone() };
+    let after = with_started_job(status, &stored, *planned);
     assert_eq!(
         serde_json::to_value(&after).unwrap(),
         json!({"active": [{"apiVersion": "batch/v1", "kind": "Job", "namespace": "ns", "name": format!("hello-{minutes}"), "uid": "job-uid",
@@ -109,11 +110,11 @@ fn a_planned_time_makes_a_job() {
     );
 }
 
-/// What the API server adds to a created Job.
-struct ObjectMetaOf;
+/// Fills in the metadata that the API server sets on creation.
+struct ServerMetadata;
 
-impl ObjectMetaOf {
-    fn stored(job: &Job) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
+impl ServerMetadata {
+    fn for_job(job: &Job) -> k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta {
         let mut meta = job.metadata.clone();
         meta.uid = Some("job-uid".into());
         meta.resource_version = Some("9".into());
@@ -123,31 +124,32 @@ impl ObjectMetaOf {
 
 /// Worked case 18.
 #[test]
-fn one_job_makes_up_for_two_hours() {
+fn starts_one_job_after_two_hours_of_downtime() {
     let cron = cron_job("*/5 * * * *", json!({}), json!({"lastScheduleTime": at("12:00:00")}));
-    let back = plan(&cron, &[], "14:02:30");
-    let Start { job, planned, .. } = start(&back).unwrap();
-    assert_eq!((back.stages.len(), *planned), (1, at("14:00:00")));
+    let catch_up = plan(&cron, &[], "14:02:30");
+    let Start { job, planned, .. } = start(&catch_up).unwrap();
+    assert_eq!((catch_up.stages.len(), *planned), (1, at("14:00:00")));
     assert_eq!(job.metadata.name.as_deref().unwrap(), format!("hello-{}", at("14:00:00").as_second() / 60));
-    assert_eq!(reasons(&back), Vec::<&str>::new());
-    // With a shorter interval more than a hundred are missed: told, and the latest still runs.
-    let back = plan(&cron_job("* * * * *", json!({}), json!({"lastScheduleTime": at("12:00:00")})), &[], "14:02:30");
-    assert_eq!((start(&back).unwrap().planned, reasons(&back)), (at("14:02:00"), vec!["TooManyMissedTimes"]));
+    assert_eq!(reasons(&catch_up), Vec::<&str>::new());
+    // More than 100 missed runs cause a warning, but the latest one still starts.
+    let catch_up = plan(&cron_job("* * * * *", json!({}), json!({"lastScheduleTime": at("12:00:00")})), &[], "14:02:30");
+    assert_eq!((start(&catch_up).unwrap().planned, reasons(&catch_up)), (at("14:02:00"), vec!["TooManyMissedTimes"]));
 }
 
 #[test]
 fn names_and_annotations() {
-    for (schedule, more, now, name, annotation) in [
+    for (schedule, overrides, now, name, annotation) in [
         ("0 * * * *", json!({"timeZone": "Asia/Kolkata"}), "12:45:00", "hello-29923950", "2026-11-23T18:00:00+05:30"),
         ("0 * * * *", json!({"timeZone": "America/New_York"}), "13:00:01", "hello-29923980", "2026-11-23T08:00:00-05:00"),
         ("0 * * * *", json!({"timeZone": "Europe/London"}), "13:00:01", "hello-29923980", "2026-11-23T13:00:00Z"),
         ("@every 90s", json!({}), "12:02:00", "hello-29923921", "2026-11-23T12:01:30Z"),
-        // Several runs in one minute need names of their own.
+        // Runs within the same minute need distinct names.
         ("@every 5s", json!({}), "12:00:06", "hello-1795435205", "2026-11-23T12:00:05Z"),
-        // A zone inside the schedule is obeyed; the annotation speaks of timeZone.
+        // An inline zone applies to the schedule, but the annotation is formatted in
+        // `spec.timeZone`.
         ("TZ=Asia/Kolkata 0 18 * * *", json!({}), "12:45:00", "hello-29923950", "2026-11-23T12:30:00Z"),
     ] {
-        let plan = plan(&cron_job(schedule, more, json!({})), &[], now);
+        let plan = plan(&cron_job(schedule, overrides, json!({})), &[], now);
         let job = &start(&plan).unwrap().job;
         assert_eq!(job.metadata.name.as_deref(), Some(name), "{schedule}");
         assert_eq!(job.metadata.annotations.as_ref().unwrap()[SCHEDULED_TIMESTAMP], annotation, "{schedule}");
@@ -157,7 +159,7 @@ fn names_and_annotations() {
 }
 
 #[test]
-fn the_local_zone_decides_without_a_time_zone() {
+fn defaults_to_local_time_zone() {
     let settings = Settings { local_zone: cron::find_zone("Asia/Kolkata").unwrap() };
     let cron = cron_job("0 18 * * *", json!({}), json!({}));
     let plan = reconcile(&cron, &[], &BTreeSet::new(), &settings, at("12:45:00"));
@@ -168,16 +170,16 @@ fn the_local_zone_decides_without_a_time_zone() {
 #[test]
 fn concurrency_policies() {
     let running = job("hello-1", Some("12:00:00"), None);
-    for (policy, started, replaced, told) in
+    for (policy, started, replaced, expected_reasons) in
         [("Allow", true, &[][..], &[][..]), ("Forbid", false, &[], &["JobAlreadyActive"]), ("Replace", true, &["hello-1"], &[])]
     {
-        let cron = cron_job("*/5 * * * *", json!({"concurrencyPolicy": policy}), listing(&["hello-1"]));
+        let cron = cron_job("*/5 * * * *", json!({"concurrencyPolicy": policy}), status_with_active(&["hello-1"]));
         let plan = plan(&cron, std::slice::from_ref(&running), "12:05:00.1");
-        assert_eq!((start(&plan).is_some(), deleted(&plan), reasons(&plan)), (started, replaced.to_vec(), told.to_vec()), "{policy}");
+        assert_eq!((start(&plan).is_some(), deleted(&plan), reasons(&plan)), (started, replaced.to_vec(), expected_reasons.to_vec()), "{policy}");
         assert_eq!(plan.requeue_at, Some(at("12:10:00.1")));
-        let left = start(&plan).map(|start| start.status.active.clone().unwrap_or_default().len());
+        let remaining = start(&plan).map(|start| start.status.active.clone().unwrap_or_default().len());
         assert_eq!(
-            left,
+            remaining,
             match policy {
                 "Allow" => Some(1),
                 "Replace" => Some(0),
@@ -185,11 +187,11 @@ fn concurrency_policies() {
             }
         );
     }
-    // When the running one ends, the latest missed run starts.
-    let cron = cron_job("*/5 * * * *", json!({"concurrencyPolicy": "Forbid"}), listing(&["hello-1"]));
+    // The latest missed run starts once the active Job finishes.
+    let cron = cron_job("*/5 * * * *", json!({"concurrencyPolicy": "Forbid"}), status_with_active(&["hello-1"]));
     let ended = plan(&cron, &[job("hello-1", Some("12:00:00"), Some(("Complete", "12:17:00")))], "12:17:01");
     assert_eq!((start(&ended).unwrap().planned, reasons(&ended)), (at("12:15:00"), vec!["SawCompletedJob"]));
-    // But not beyond its starting deadline.
+    // The run is skipped if its starting deadline has passed.
     let mut strict = cron.clone();
     strict.spec.starting_deadline_seconds = Some(60);
     let ended = plan(&strict, &[job("hello-1", Some("12:00:00"), Some(("Complete", "12:17:00")))], "12:17:01");
@@ -197,34 +199,34 @@ fn concurrency_policies() {
     assert_eq!(ended.events[0].message, "Missed scheduled time to start a job: Mon, 23 Nov 2026 12:15:00 +0000");
 }
 
-/// Somebody's finalizer holds up the Job that was replaced: it is not running any more, and nothing unexpected.
+/// A replaced Job held by a finalizer is neither active nor reported as unexpected.
 #[test]
-fn a_replaced_job_stays_off_the_list() {
+fn replaced_job_is_not_active() {
     let mut old = job("hello-29923920", Some("12:00:00"), None);
-    let held = Arc::make_mut(&mut old);
-    held.metadata.deletion_timestamp = Some(Time(at("12:05:00")));
-    held.metadata.annotations = Some([(SCHEDULED_TIMESTAMP.to_owned(), "2026-11-23T12:00:00Z".to_owned())].into());
+    let terminating = Arc::make_mut(&mut old);
+    terminating.metadata.deletion_timestamp = Some(Time(at("12:05:00")));
+    terminating.metadata.annotations = Some([(SCHEDULED_TIMESTAMP.to_owned(), "2026-11-23T12:00:00Z".to_owned())].into());
     for (policy, active) in [("Replace", 1), ("Allow", 2)] {
-        let status = listing(&["hello-2"]);
-        let found = plan(
+        let status = status_with_active(&["hello-2"]);
+        let result = plan(
             &cron_job("*/5 * * * *", json!({"concurrencyPolicy": policy}), status),
             &[old.clone(), job("hello-2", Some("12:05:00"), None)],
             "12:05:01",
         );
-        let written = found.stages.iter().find_map(|stage| match stage {
+        let written = result.stages.iter().find_map(|stage| match stage {
             Stage::WriteStatus { status, .. } => Some(status),
             _ => None,
         });
-        let start = start(&found).map(|start| &start.status);
+        let start = start(&result).map(|start| &start.status);
         let listed = written.or(start).and_then(|status| status.active.as_ref()).map_or(1, Vec::len);
-        assert_eq!(listed, active, "{policy}: {found:?}");
-        assert!(!reasons(&found).contains(&"UnexpectedJob"), "{found:?}");
+        assert_eq!(listed, active, "{policy}: {result:?}");
+        assert!(!reasons(&result).contains(&"UnexpectedJob"), "{result:?}");
     }
 }
 
 #[test]
-fn what_stops_a_schedule() {
-    for (schedule, more, told, message) in [
+fn suspended_or_invalid_schedule_starts_nothing() {
+    for (schedule, overrides, expected_reasons, message) in [
         ("*/5 * * * *", json!({"suspend": true}), "", ""),
         (
             "*/5 * * * *",
@@ -240,10 +242,10 @@ fn what_stops_a_schedule() {
             "invalid schedule: 0 0 31 2 * : time difference between two schedules is less than 1 second",
         ),
     ] {
-        let found = plan(&cron_job(schedule, more, json!({})), &[], "12:20:00");
-        assert_eq!((found.stages.len(), found.requeue_at), (0, None), "{schedule}");
-        assert_eq!(reasons(&found), if told.is_empty() { vec![] } else { vec![told] });
-        assert!(found.events.iter().all(|event| event.warning && event.message.starts_with(message)), "{:?}", found.events);
+        let result = plan(&cron_job(schedule, overrides, json!({})), &[], "12:20:00");
+        assert_eq!((result.stages.len(), result.requeue_at), (0, None), "{schedule}");
+        assert_eq!(reasons(&result), if expected_reasons.is_empty() { vec![] } else { vec![expected_reasons] });
+        assert!(result.events.iter().all(|event| event.warning && event.message.starts_with(message)), "{:?}", result.events);
     }
 }
 
@@ -258,8 +260,8 @@ fn resuming_starts_the_latest_missed_run() {
 }
 
 #[test]
-fn one_that_is_being_deleted_only_writes_status() {
-    let mut cron = cron_job("*/5 * * * *", json!({}), listing(&["hello-1"]));
+fn terminating_cron_job_only_writes_status() {
+    let mut cron = cron_job("*/5 * * * *", json!({}), status_with_active(&["hello-1"]));
     cron.metadata.deletion_timestamp = Some(Time(at("12:01:00")));
     let plan = plan(&cron, &[job("hello-1", Some("12:00:00"), Some(("Failed", "12:03:00")))], "12:05:01");
     assert!(matches!(&plan.stages[..], [Stage::WriteStatus { status, .. }] if status.active.is_none()), "{plan:?}");
@@ -267,7 +269,7 @@ fn one_that_is_being_deleted_only_writes_status() {
 }
 
 #[test]
-fn what_becomes_of_jobs_is_told_and_written() {
+fn job_outcomes_update_status_and_emit_events() {
     let jobs = [
         job("done", Some("12:00:00"), Some(("Complete", "12:02:00"))),
         job("later", Some("12:00:00"), Some(("Complete", "12:03:00"))),
@@ -275,14 +277,14 @@ fn what_becomes_of_jobs_is_told_and_written() {
         job("running", Some("12:00:00"), None),
         job("strange", Some("12:00:00"), None),
     ];
-    let cron = cron_job("0 0 * * *", json!({}), listing(&["done", "bad", "running", "vanished", "unseen"]));
-    assert!(forgotten(&cron, &jobs));
-    assert_eq!(unseen(&cron, &jobs).iter().map(|entry| entry.name.as_deref().unwrap()).collect::<Vec<_>>(), ["vanished", "unseen"]);
+    let cron = cron_job("0 0 * * *", json!({}), status_with_active(&["done", "bad", "running", "vanished", "unseen"]));
+    assert!(has_unlisted_job(&cron, &jobs));
+    assert_eq!(uncached_active_jobs(&cron, &jobs).iter().map(|entry| entry.name.as_deref().unwrap()).collect::<Vec<_>>(), ["vanished", "unseen"]);
     let gone = BTreeSet::from(["vanished-uid".to_owned()]);
     let plan = reconcile(&cron, &jobs, &gone, &settings(), at("12:05:00"));
     let [Stage::WriteStatus { status, events }] = &plan.stages[..] else { panic!("{plan:?}") };
-    let left: Vec<_> = status.active.iter().flatten().map(|entry| entry.name.as_deref().unwrap()).collect();
-    assert_eq!((left, status.last_successful_time.clone()), (vec!["running", "unseen"], Some(Time(at("12:03:00")))));
+    let remaining: Vec<_> = status.active.iter().flatten().map(|entry| entry.name.as_deref().unwrap()).collect();
+    assert_eq!((remaining, status.last_successful_time.clone()), (vec!["running", "unseen"], Some(Time(at("12:03:00")))));
     assert_eq!(
         events.iter().map(|event| event.message.as_str()).collect::<Vec<_>>(),
         ["Saw completed job: bad, condition: Failed", "Saw completed job: done, condition: Complete", "Active job went missing: vanished"]
@@ -290,7 +292,7 @@ fn what_becomes_of_jobs_is_told_and_written() {
     assert!(events.iter().all(|event| !event.warning));
     let unexpected = Event::warning("UnexpectedJob", "Saw a job that the controller did not create or forgot: strange");
     assert_eq!(plan.events, [unexpected]);
-    // The latest success stays, whatever is seen later.
+    // `lastSuccessfulTime` never moves backwards.
     let mut later = cron.clone();
     later.status.as_mut().unwrap().last_successful_time = Some(Time(at("12:04:00")));
     let plan = reconcile(&later, &jobs, &gone, &settings(), at("12:05:00"));
@@ -298,7 +300,7 @@ fn what_becomes_of_jobs_is_told_and_written() {
 }
 
 #[test]
-fn only_its_own_jobs_count() {
+fn ignores_jobs_it_does_not_control() {
     let mut other = Job::clone(&job("other", None, None));
     other.metadata.owner_references.as_mut().unwrap()[0].uid = "another-uid".into();
     let mut owned = Job::clone(&job("owned", None, None));
@@ -307,7 +309,7 @@ fn only_its_own_jobs_count() {
     elsewhere.metadata.namespace = Some("other".into());
     let jobs = [Arc::new(other), Arc::new(owned), Arc::new(elsewhere)];
     let cron = cron_job("0 0 * * *", json!({}), json!({}));
-    assert!(!forgotten(&cron, &jobs));
+    assert!(!has_unlisted_job(&cron, &jobs));
     assert_eq!(plan(&cron, &jobs, "12:05:00").events, []);
 }
 
@@ -331,36 +333,36 @@ fn history_limits() {
         (Value::Null, Value::Null, vec![]),
     ] {
         let limits = json!({"successfulJobsHistoryLimit": successful, "failedJobsHistoryLimit": failed});
-        let found = plan(&cron_job("0 0 * * *", limits, listing(&["running"])), &jobs, "12:31:00");
-        assert_eq!(deleted(&found), expected);
+        let result = plan(&cron_job("0 0 * * *", limits, status_with_active(&["running"])), &jobs, "12:31:00");
+        assert_eq!(deleted(&result), expected);
     }
-    // One that is on its way out already is not deleted again.
-    let mut leaving = Job::clone(&jobs[2]);
-    leaving.metadata.deletion_timestamp = Some(Time(at("12:30:30")));
-    let found = plan(&cron_job("0 0 * * *", json!({"successfulJobsHistoryLimit": 0}), json!({})), &[Arc::new(leaving)], "12:31:00");
-    assert_eq!(deleted(&found), Vec::<&str>::new());
+    // A terminating Job is not deleted again.
+    let mut terminating = Job::clone(&jobs[2]);
+    terminating.metadata.deletion_timestamp = Some(Time(at("12:30:30")));
+    let result = plan(&cron_job("0 0 * * *", json!({"successfulJobsHistoryLimit": 0}), json!({})), &[Arc::new(terminating)], "12:31:00");
+    assert_eq!(deleted(&result), Vec::<&str>::new());
 }
 
 #[test]
-fn a_job_that_was_created_before_a_crash_is_taken_over() {
+fn records_job_created_before_crash() {
     let name = format!("hello-{}", at("12:05:00").as_second() / 60);
     let cron = cron_job("*/5 * * * *", json!({"successfulJobsHistoryLimit": 0, "concurrencyPolicy": "Forbid"}), json!({}));
-    let made = |ended| {
+    let created_job = |ended| {
         let mut job = Job::clone(&job(&name, Some("12:05:00"), ended));
         job.metadata.annotations = Some([(SCHEDULED_TIMESTAMP.to_owned(), "2026-11-23T13:05:00+01:00".to_owned())].into());
         Arc::new(job)
     };
-    // It still runs, maybe beyond the next planned time.
-    let found = plan(&cron, &[made(None)], "12:16:00");
-    assert_eq!(reasons(&found), ["JobAlreadyActive"]);
-    let early = plan(&cron, &[made(None)], "12:06:00");
-    assert_eq!((&early.stages, reasons(&early)), (&found.stages, vec![]));
-    let [Stage::WriteStatus { status, .. }] = &found.stages[..] else { panic!("{found:?}") };
+    // The Job is still running, possibly past the next scheduled time.
+    let result = plan(&cron, &[created_job(None)], "12:16:00");
+    assert_eq!(reasons(&result), ["JobAlreadyActive"]);
+    let early = plan(&cron, &[created_job(None)], "12:06:00");
+    assert_eq!((&early.stages, reasons(&early)), (&result.stages, vec![]));
+    let [Stage::WriteStatus { status, .. }] = &result.stages[..] else { panic!("{result:?}") };
     assert_eq!(status.last_schedule_time, Some(Time(at("12:05:00"))));
     assert_eq!(status.active.as_ref().unwrap()[0].name.as_ref(), Some(&name));
-    // It has ended: first the status remembers it, then the history forgets it.
-    let found = plan(&cron, &[made(Some(("Complete", "12:05:09")))], "12:06:00");
-    let [Stage::WriteStatus { status, .. }, Stage::DeleteHistory(_)] = &found.stages[..] else { panic!("{found:?}") };
+    // The Job has finished. It must be recorded in the status before history cleanup deletes it.
+    let result = plan(&cron, &[created_job(Some(("Complete", "12:05:09")))], "12:06:00");
+    let [Stage::WriteStatus { status, .. }, Stage::DeleteHistory(_)] = &result.stages[..] else { panic!("{result:?}") };
     assert_eq!((status.last_schedule_time.clone(), status.active.clone()), (Some(Time(at("12:05:00"))), None));
 }
 
@@ -428,6 +430,6 @@ fn names_of_frequent_indexed_jobs_fit_hostnames() {
         let plan = plan(&cron, &[], "12:00:11");
         let job = &start(&plan).unwrap().job;
         assert_eq!(job.metadata.name, Some(format!("{}-{suffix}", "n".repeat(length))));
-        assert_eq!(child::planned_for(&cron, job), Some(at("12:00:10")), "it is recognised after a crash");
+        assert_eq!(child::scheduled_time(&cron, job), Some(at("12:00:10")), "it is recognised after a crash");
     }
 }

@@ -1,9 +1,8 @@
-//! Planned times of a schedule (spec/jobs.md 7.2): the wall clock of a zone decides.
+//! Computes the run times of a schedule in a time zone's wall-clock time (spec/jobs.md 7.2).
 //!
-//! In: a pattern, a zone, where `@every` counts from. Out: the next planned time, or the latest one. Never: a step minute by minute.
-//! A zone's time is cut at its transitions into stretches of one offset, in which local time is plain arithmetic. So a local time that a
-//! transition skips does not exist, and one that it repeats comes twice.
-//! [`DaylightSaving::OnceADay`] corrects both cases afterwards.
+//! The search splits time at zone transitions into periods of constant offset, where local time is
+//! simple arithmetic. A local time skipped by a transition therefore never matches, and a repeated
+//! one matches twice. [`DaylightSaving::OnceADay`] corrects both cases afterwards.
 
 use jiff::{
     Timestamp, ToSpan,
@@ -12,18 +11,18 @@ use jiff::{
 };
 use piecework_api::cron::{Fields, Pattern, annotations::DaylightSaving};
 
-/// The search for a planned time ends with this many further years (spec/jobs.md 7.2).
+/// How many years ahead to search for a match (spec/jobs.md 7.2).
 pub const SEARCH_YEARS: i16 = 5;
 
 const MINUTE: i64 = 60;
 const DAY_MINUTES: i64 = 24 * 60;
 
-/// All planned times of one CronJob.
+/// The scheduled run times of one CronJob.
 #[derive(Debug, Clone)]
-pub struct Times {
+pub struct RunTimes {
     pub pattern: Pattern,
     pub zone: TimeZone,
-    /// `@every` is counted from here: the last planned time, the last edit or the creation.
+    /// The origin of `@every` intervals: the last run, the last edit or the creation.
     pub anchor: Timestamp,
     pub daylight_saving: DaylightSaving,
 }
@@ -44,21 +43,22 @@ pub struct AffectedTime {
     pub at: Timestamp,
 }
 
-impl Times {
-    /// The first planned time after `after`. None: there is none within five years.
+impl RunTimes {
+    /// Returns the first run time after `after`, or `None` if there is none within
+    /// [`SEARCH_YEARS`].
     pub fn next(&self, after: Timestamp) -> Option<Timestamp> {
         match self.pattern {
             Pattern::Fields(fields) if self.daylight_saving == DaylightSaving::OnceADay => self.next_once_a_day(&fields, after),
             Pattern::Fields(fields) => next(&fields, &self.zone, after),
-            Pattern::Every(seconds) => self.step(seconds, after, 1),
+            Pattern::Every(seconds) => self.interval_boundary(seconds, after, 1),
         }
     }
 
-    /// The last planned time that is after `after` and not after `until`.
+    /// Returns the last run time in `(after, until]`.
     pub fn latest(&self, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
         match self.pattern {
             Pattern::Fields(_) => latest(self, after, until),
-            Pattern::Every(seconds) => self.step(seconds, until, 0).filter(|planned| *planned > after && *planned > self.anchor),
+            Pattern::Every(seconds) => self.interval_boundary(seconds, until, 0).filter(|planned| *planned > after && *planned > self.anchor),
         }
     }
 
@@ -104,11 +104,11 @@ impl Times {
         Some(self.affected(after, regular).find(|time| time.change == ClockChange::Forward).map_or(regular, |skipped| skipped.at))
     }
 
-    /// Anchor plus so many whole intervals as fit until `at`, and `more`.
-    fn step(&self, seconds: i64, at: Timestamp, more: i64) -> Option<Timestamp> {
+    /// Returns the last interval boundary at or before `at`, advanced by `extra_intervals`.
+    fn interval_boundary(&self, seconds: i64, at: Timestamp, extra_intervals: i64) -> Option<Timestamp> {
         let anchor = self.anchor.as_second();
-        let passed = at.as_second().max(anchor) - anchor;
-        let intervals = (passed / seconds).checked_add(more)?;
+        let elapsed = at.as_second().max(anchor) - anchor;
+        let intervals = (elapsed / seconds).checked_add(extra_intervals)?;
         Timestamp::from_second(anchor.checked_add(intervals.checked_mul(seconds)?)?).ok()
     }
 }
@@ -117,7 +117,7 @@ impl Times {
 fn next(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     let last_year = zone.to_offset(after).to_datetime(after).year().checked_add(SEARCH_YEARS)?;
     let last_day = day_number(Date::new(last_year, 12, 31).ok()?);
-    // The first whole second that counts; planned times have no fractions.
+    // Run times are whole seconds.
     let mut start = after.as_second() + 1;
     loop {
         let at = Timestamp::from_second(start).ok()?;
@@ -145,7 +145,7 @@ fn next_local(fields: &Fields, from: i64, before: i64) -> Option<i64> {
         } else {
             let weekday = day.weekday().to_sunday_zero_offset();
             if fields.day_matches(day.day().unsigned_abs().into(), weekday.unsigned_abs().into())
-                && let Some(found) = in_day(fields, minute)
+                && let Some(found) = next_in_day(fields, minute)
             {
                 return Some(number * DAY_MINUTES + found).filter(|found| *found < before);
             }
@@ -157,19 +157,19 @@ fn next_local(fields: &Fields, from: i64, before: i64) -> Option<i64> {
 }
 
 /// The first matching minute of a day, at or after `from`.
-fn in_day(fields: &Fields, from: i64) -> Option<i64> {
+fn next_in_day(fields: &Fields, from: i64) -> Option<i64> {
     let (mut hour, minute) = ((from / 60) as u32, (from % 60) as u32);
     if fields.hours >> hour & 1 == 1
-        && let Some(minute) = first_from(fields.minutes, minute)
+        && let Some(minute) = next_set_bit(fields.minutes, minute)
     {
         return Some(i64::from(hour) * 60 + i64::from(minute));
     }
-    hour = first_from(fields.hours, hour + 1)?;
-    Some(i64::from(hour) * 60 + i64::from(first_from(fields.minutes, 0)?))
+    hour = next_set_bit(fields.hours, hour + 1)?;
+    Some(i64::from(hour) * 60 + i64::from(next_set_bit(fields.minutes, 0)?))
 }
 
 /// The lowest bit that is set, at or above `from`.
-fn first_from(bits: u64, from: u32) -> Option<u32> {
+fn next_set_bit(bits: u64, from: u32) -> Option<u32> {
     let rest = bits.checked_shr(from)?;
     (rest != 0).then(|| from + rest.trailing_zeros())
 }
@@ -179,10 +179,10 @@ fn day_number(day: Date) -> i64 {
     day.duration_since(date(1970, 1, 1)).as_hours() / 24
 }
 
-/// Halves the time in which the latest one must lie, until it is found.
-fn latest(times: &Times, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
+/// Finds the last run time in `(after, until]` by binary search.
+fn latest(times: &RunTimes, after: Timestamp, until: Timestamp) -> Option<Timestamp> {
     let within = |from: Timestamp, to: Timestamp| times.next(from).filter(|planned| *planned <= to);
-    // `found` is planned; nothing is planned after `end` and up to `until`.
+    // Invariant: `found` is a run time, and there is none in `(end, until]`.
     let mut found = within(after, until)?;
     let mut end = until;
     while found < end {

@@ -1,16 +1,16 @@
-//! Planned times: tables, daylight saving in several zones, and a naive reference that tries every minute.
+//! Tests run time computation with tables, daylight saving cases and a brute-force reference.
 #![allow(clippy::unwrap_used)]
 
 use super::{
-    missed::{Due, due},
-    schedule::Times,
+    missed::{Due, find_due_run},
+    schedule::RunTimes,
 };
 use jiff::{SignedDuration, Timestamp, ToSpan, tz::TimeZone};
 use piecework_api::cron::{find_zone, parse};
 use proptest::prelude::*;
 
-fn times(schedule: &str, zone: &str, anchor: &str) -> Times {
-    Times {
+fn times(schedule: &str, zone: &str, anchor: &str) -> RunTimes {
+    RunTimes {
         daylight_saving: Default::default(),
         pattern: parse(schedule).unwrap().pattern,
         zone: find_zone(zone).unwrap(),
@@ -18,8 +18,8 @@ fn times(schedule: &str, zone: &str, anchor: &str) -> Times {
     }
 }
 
-/// The planned times after a moment, in UTC.
-fn following(times: &Times, after: &str, count: usize) -> Vec<String> {
+/// Returns the next `count` run times, in UTC.
+fn following(times: &RunTimes, after: &str, count: usize) -> Vec<String> {
     let mut at: Timestamp = after.parse().unwrap();
     (0..count)
         .map_while(|_| {
@@ -49,7 +49,7 @@ fn next_times() {
         ("0 0 * FEB Mon", "2026-02-22T00:00:00Z", ["2026-02-23T00:00:00Z", "2027-02-01T00:00:00Z"]),
         // A Friday, or the 13th.
         ("0 0 13 * FRI", "2026-07-08T00:00:00Z", ["2026-07-10T00:00:00Z", "2026-07-13T00:00:00Z"]),
-        // A step takes the star away: an odd day, or a Monday.
+        // With a step, the field no longer counts as a wildcard: matches an odd day or a Monday.
         ("0 0 */2 * 1", "2026-07-04T00:00:00Z", ["2026-07-05T00:00:00Z", "2026-07-06T00:00:00Z"]),
         ("59 23 31 12 *", "2026-12-31T23:59:00Z", ["2027-12-31T23:59:00Z", "2028-12-31T23:59:00Z"]),
         ("@weekly", "2026-07-09T00:00:00Z", ["2026-07-12T00:00:00Z", "2026-07-19T00:00:00Z"]),
@@ -66,14 +66,14 @@ fn some_schedules_never_fire() {
     for schedule in ["0 0 31 2 *", "0 0 30 2 ?", "0 0 31 4,6,9,11 *"] {
         assert_eq!(following(&times(schedule, "Europe/Paris", "2026-01-01T00:00:00Z"), "2026-01-01T00:00:00Z", 1), Vec::<String>::new());
     }
-    // No leap day in 2100, and eight years are beyond the search.
+    // 2100 has no leap day, and eight years exceeds the search horizon.
     assert_eq!(following(&times("0 0 29 2 *", "UTC", "2096-03-01T00:00:00Z"), "2096-03-01T00:00:00Z", 1), Vec::<String>::new());
-    // The end of time is no error.
+    // Reaching the maximum timestamp is not an error.
     assert_eq!(following(&times("0 0 * * *", "UTC", "9999-12-30T00:00:00Z"), "9999-12-30T00:00:00Z", 1), Vec::<String>::new());
 }
 
 #[test]
-fn the_wall_clock_of_the_zone_decides() {
+fn uses_wall_clock_time_of_zone() {
     for (schedule, zone, after, expected) in [
         ("0 9 * * *", "America/New_York", "2026-07-09T00:00:00Z", "2026-07-09T13:00:00Z"),
         ("0 9 * * *", "America/New_York", "2026-12-09T00:00:00Z", "2026-12-09T14:00:00Z"),
@@ -81,20 +81,20 @@ fn the_wall_clock_of_the_zone_decides() {
         ("0 0 1 * *", "Pacific/Kiritimati", "2026-07-09T00:00:00Z", "2026-07-31T10:00:00Z"),
         ("0 0 * * MON", "Pacific/Pago_Pago", "2026-07-09T00:00:00Z", "2026-07-13T11:00:00Z"),
         ("30 12 * * *", "Etc/GMT+5", "2026-07-09T00:00:00Z", "2026-07-09T17:30:00Z"),
-        // A day that did not exist.
+        // The zone skipped this day in 2011.
         ("0 12 30 12 *", "Pacific/Apia", "2011-12-29T00:00:00Z", "2012-12-29T22:00:00Z"),
     ] {
         let found = times(schedule, zone, after).next(after.parse().unwrap()).unwrap();
         assert_eq!(found.to_string(), expected, "{schedule} in {zone}");
     }
-    // An offset with seconds, before standard time: the local minute is whole.
+    // Historical offsets include seconds. The run falls on a whole local minute.
     let old = times("0 0 * * *", "Europe/Paris", "1890-07-09T12:00:00Z");
     let found = old.next(old.anchor).unwrap();
     assert_eq!(old.zone.to_datetime(found).to_string(), "1890-07-10T00:00:00");
     assert_ne!(found.as_second() % 60, 0);
 }
 
-/// What is skipped does not run that day; what is repeated runs twice (spec/jobs.md 7.2).
+/// A skipped time does not run that day, and a repeated time runs twice (spec/jobs.md 7.2).
 #[test]
 fn daylight_saving() {
     for (schedule, zone, after, expected) in [
@@ -138,10 +138,10 @@ fn daylight_saving() {
         ("0 0 * * *", "America/Sao_Paulo", "2018-11-03T00:00:00Z", &["2018-11-03T03:00:00Z", "2018-11-05T02:00:00Z"]),
         ("30 0 * * *", "Africa/Cairo", "2026-04-22T23:00:00Z", &["2026-04-24T21:30:00Z", "2026-04-25T21:30:00Z"]),
         ("0 0 * * *", "America/Havana", "2024-11-03T00:00:00Z", &["2024-11-03T04:00:00Z", "2024-11-03T05:00:00Z", "2024-11-04T05:00:00Z"]),
-        // The southern half of the year: Sydney 2026-10-04 02:00, 2026-04-05 03:00.
+        // Southern hemisphere: Sydney 2026-10-04 02:00, 2026-04-05 03:00.
         ("30 2 * * *", "Australia/Sydney", "2026-10-02T20:00:00Z", &["2026-10-04T15:30:00Z"]),
         ("30 2 * * *", "Australia/Sydney", "2026-04-04T00:00:00Z", &["2026-04-04T15:30:00Z", "2026-04-04T16:30:00Z"]),
-        // An interval does not know of clocks.
+        // Intervals ignore clock changes.
         ("@every 1h", "Europe/Paris", "2026-03-29T00:30:00Z", &["2026-03-29T01:30:00Z", "2026-03-29T02:30:00Z"]),
     ] {
         assert_following(schedule, zone, after, expected);
@@ -165,7 +165,7 @@ fn intervals_are_counted_from_the_anchor() {
     assert_eq!(times("@every 2562047h", "UTC", "9900-01-01T00:00:00Z").next("9901-01-01T00:00:00Z".parse().unwrap()), None);
 }
 
-/// (schedule, since, deadline, now, what is due); minutes of 2026-01-01 after midnight UTC are written as such.
+/// Times are minutes after 2026-01-01T00:00Z. Deadlines are in seconds.
 #[test]
 fn missed_runs() {
     let at = |minutes: f64| "2026-01-01T00:00:00Z".parse::<Timestamp>().unwrap() + SignedDuration::from_secs((minutes * 60.0) as i64);
@@ -177,11 +177,11 @@ fn missed_runs() {
         ("*/5 * * * *", 0.0, None, 10.0, run(10.0, 2)),
         ("*/5 * * * *", 5.0, None, 10.0, run(10.0, 0)),
         ("*/5 * * * *", 2.0, None, 121.0, run(120.0, 24)),
-        // More than a hundred are told, and the latest still runs.
+        // The latest run is still due after more than 100 missed ones.
         ("* * * * *", 0.0, None, 100.5, run(100.0, 100)),
         ("* * * * *", 0.0, None, 101.5, run(101.0, 101)),
         ("* * * * *", 0.0, None, 525_600.0, run(525_600.0, 525_600)),
-        // The deadline cuts what counts as missed.
+        // Only runs within the deadline count as missed.
         ("* * * * *", 0.0, Some(200), 200.0, run(200.0, 4)),
         ("0 * * * *", 0.0, Some(600), 65.0, run(60.0, 0)),
         ("0 * * * *", 0.0, Some(600), 70.5, Due::TooLate { planned: at(60.0) }),
@@ -202,13 +202,13 @@ fn missed_runs() {
         ("@every 1h", 0.0, Some(10), 60.1, run(60.0, 0)),
         ("@every 1h", 0.0, Some(10), 61.0, Due::TooLate { planned: at(60.0) }),
     ] {
-        let times = Times {
+        let times = RunTimes {
             daylight_saving: Default::default(),
             pattern: parse(schedule).unwrap().pattern,
             zone: TimeZone::UTC,
             anchor: at(since),
         };
-        assert_eq!(due(&times, at(since), deadline, at(now)), expected, "{schedule} since {since}, deadline {deadline:?}, now {now}");
+        assert_eq!(find_due_run(&times, at(since), deadline, at(now)), expected, "{schedule} since {since}, deadline {deadline:?}, now {now}");
     }
 }
 
@@ -226,7 +226,7 @@ const ZONES: &[&str] = &[
     "Antarctica/Troll",
 ];
 
-/// One item of a list: first value, last value, step; the way it is written is chosen from what it means.
+/// One item of a comma-separated cron field, with the values it matches.
 #[derive(Debug, Clone)]
 struct Item {
     text: String,
@@ -250,12 +250,12 @@ fn item(low: u32, high: u32) -> impl Strategy<Value = Item> {
 }
 
 #[derive(Debug, Clone)]
-struct Naive {
+struct ReferenceSchedule {
     text: String,
     fields: Vec<(Vec<u32>, bool)>,
 }
 
-impl Naive {
+impl ReferenceSchedule {
     fn matches(&self, at: Timestamp, zone: &TimeZone) -> bool {
         let local = zone.to_datetime(at);
         let has = |field: usize, value: i8| self.fields[field].0.contains(&u32::try_from(value).unwrap());
@@ -265,12 +265,12 @@ impl Naive {
     }
 }
 
-fn schedule() -> impl Strategy<Value = Naive> {
+fn schedule() -> impl Strategy<Value = ReferenceSchedule> {
     let field = |low, high| prop_oneof![2 => prop::collection::vec(item(low, high), 1), 1 => prop::collection::vec(item(low, high), 1..4)];
     (field(0, 59), field(0, 23), field(1, 31), field(1, 12), field(0, 6)).prop_map(|(a, b, c, d, e)| {
         let fields = [a, b, c, d, e];
         let joined = |items: &Vec<Item>| items.iter().map(|item| item.text.clone()).collect::<Vec<_>>().join(",");
-        Naive {
+        ReferenceSchedule {
             text: fields.iter().map(joined).collect::<Vec<_>>().join(" "),
             fields: fields
                 .iter()
@@ -281,7 +281,7 @@ fn schedule() -> impl Strategy<Value = Naive> {
 }
 
 /// Any second of 2025 to 2027, often just before a transition.
-fn moment(zone: TimeZone) -> impl Strategy<Value = Timestamp> {
+fn timestamp(zone: TimeZone) -> impl Strategy<Value = Timestamp> {
     let start: Timestamp = "2025-01-01T00:00:00Z".parse().unwrap();
     (0..3 * 365 * 86_400_i64, any::<bool>(), 0..10 * 3600_i64).prop_map(move |(seconds, near, before)| {
         let at = start + seconds.seconds();
@@ -292,21 +292,21 @@ fn moment(zone: TimeZone) -> impl Strategy<Value = Timestamp> {
     })
 }
 
-/// How far the reference looks, in minutes.
+/// The search horizon of the reference implementation, in minutes.
 const HORIZON: i64 = 3 * 24 * 60;
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn as_the_reference_that_tries_every_minute(
+    fn agrees_with_brute_force_reference(
         naive in schedule(),
         (zone, after) in prop::sample::select(ZONES).prop_flat_map(|name| {
             let zone = find_zone(name).unwrap();
-            (Just(zone.clone()), moment(zone))
+            (Just(zone.clone()), timestamp(zone))
         }),
     ) {
-        let times = Times { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: zone.clone(), anchor: after };
+        let times = RunTimes { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: zone.clone(), anchor: after };
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
         let expected: Vec<Timestamp> = (0..HORIZON).map(|minute| first + minute.minutes()).filter(|at| naive.matches(*at, &zone)).collect();
         let horizon = first + HORIZON.minutes();
@@ -323,10 +323,10 @@ proptest! {
     }
 
     #[test]
-    fn only_the_latest_missed_run_is_due(naive in schedule(), after in moment(TimeZone::UTC), minutes in 0..HORIZON, deadline in prop::option::of(0..20_000_i64)) {
-        let times = Times { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: TimeZone::UTC, anchor: after };
+    fn only_the_latest_missed_run_is_due(naive in schedule(), after in timestamp(TimeZone::UTC), minutes in 0..HORIZON, deadline in prop::option::of(0..20_000_i64)) {
+        let times = RunTimes { daylight_saving: Default::default(), pattern: parse(&naive.text).unwrap().pattern, zone: TimeZone::UTC, anchor: after };
         let now = after + minutes.minutes() + 1.second();
-        let found = due(&times, after, deadline, now);
+        let found = find_due_run(&times, after, deadline, now);
         let first = Timestamp::from_second(after.as_second().div_euclid(60) * 60 + 60).unwrap();
         let latest = (0..HORIZON).map(|minute| first + minute.minutes()).take_while(|at| *at <= now).filter(|at| naive.matches(*at, &TimeZone::UTC)).last();
         match (found, latest) {

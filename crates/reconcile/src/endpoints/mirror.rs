@@ -1,6 +1,5 @@
-//! A Service without a selector: Endpoints that somebody wrote for it become EndpointSlices, which is what nodes read.
-//!
-//! In: the Service, its Endpoints, its present slices. Out: a plan for the slices. Never: a change of the Endpoints.
+//! Mirrors the user-managed Endpoints of a selectorless Service into EndpointSlices, which nodes
+//! consume.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,23 +12,23 @@ use k8s_openapi::api::{
     discovery::v1::{Endpoint, EndpointConditions, EndpointSlice},
 };
 
-use super::{Plan, Ports, SLICE_ENDPOINTS, SLICE_MANAGED_BY, changes, slice};
+use super::{Plan, Ports, MAX_ENDPOINTS_PER_SLICE, SLICE_MANAGED_BY, diff_slices, slice};
 
 /// The value of `SLICE_MANAGED_BY` for these slices.
 pub(super) const MIRROR_MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Label of Endpoints whose writer makes slices, too.
+/// The label that excludes an Endpoints object from mirroring.
 pub(super) const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Most slices that mirror one Endpoints object; what does not fit is left out.
-const MIRRORED_SLICES: usize = 20;
-/// Most ports of a subset of Endpoints that is mirrored.
-const MIRRORED_PORTS: usize = 100;
+/// Maximum slices per Endpoints object. Excess endpoints are dropped.
+const MAX_MIRRORED_SLICES: usize = 20;
+/// Maximum ports in a mirrored subset.
+const MAX_MIRRORED_PORTS: usize = 100;
 
-/// Decides for a Service without a selector.
+/// Plans the EndpointSlices of a Service without a selector. The Endpoints are left unchanged.
 pub fn mirror(service: &Service, slices: &[Arc<EndpointSlice>], endpoints: Option<&Endpoints>) -> Plan {
-    let is_wanted =
+    let should_mirror =
         |endpoints: &&Endpoints| !endpoints.metadata.labels.iter().flatten().any(|(key, value)| key == SKIP_MIRROR && value == "true");
     let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
-    for subset in endpoints.filter(is_wanted).into_iter().flat_map(|endpoints| endpoints.subsets.iter().flatten()) {
+    for subset in endpoints.filter(should_mirror).into_iter().flat_map(|endpoints| endpoints.subsets.iter().flatten()) {
         let port = |port: &EndpointPort| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".into());
             (port.name.clone().unwrap_or_default(), protocol, Some(port.port), port.app_protocol.clone())
@@ -40,19 +39,19 @@ pub fn mirror(service: &Service, slices: &[Arc<EndpointSlice>], endpoints: Optio
             group.extend(usable.map(|address| endpoint(address, ready)));
         }
     }
-    // A slice could not have these.
+    // Drop port lists that are invalid in an EndpointSlice.
     groups.retain(|ports, _| {
-        ports.len() <= MIRRORED_PORTS && ports.iter().map(|(name, ..)| name).collect::<BTreeSet<_>>().len() == ports.len()
+        ports.len() <= MAX_MIRRORED_PORTS && ports.iter().map(|(name, ..)| name).collect::<BTreeSet<_>>().len() == ports.len()
     });
     let mut desired = Vec::new();
-    for (ports, endpoints) in groups.iter().take(MIRRORED_SLICES) {
-        desired.extend(endpoints.chunks(SLICE_ENDPOINTS).enumerate().map(|(number, some)| slice(service, ports, number, some.to_vec())));
+    for (ports, endpoints) in groups.iter().take(MAX_MIRRORED_SLICES) {
+        desired.extend(endpoints.chunks(MAX_ENDPOINTS_PER_SLICE).enumerate().map(|(number, chunk)| slice(service, ports, number, chunk.to_vec())));
     }
-    desired.truncate(MIRRORED_SLICES);
+    desired.truncate(MAX_MIRRORED_SLICES);
     for slice in &mut desired {
         slice.metadata.labels.get_or_insert_default().insert(SLICE_MANAGED_BY.into(), MIRROR_MANAGER.into());
     }
-    changes(desired, slices)
+    diff_slices(desired, slices)
 }
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {

@@ -1,7 +1,6 @@
-//! Which Pods stand behind a Service: its Endpoints and EndpointSlices.
+//! Computes the Endpoints and EndpointSlices of a Service.
 //!
-//! In: a Service, the Pods of its namespace that its selector matches, its present slices. Out: the objects as they should be and what to
-//! do about the difference. Never: a clock; a name that is not a function of the Service, so that a repeated decision changes nothing.
+//! Slice names are derived deterministically from the Service, so reconciliation is idempotent.
 
 mod mirror;
 
@@ -16,60 +15,62 @@ use k8s_openapi::{
     apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 use piecework_api::names::SUFFIX_ALPHABET;
-use piecework_api::pod::{has_ended, is_ready};
+use piecework_api::pod::{has_terminated, is_ready};
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
-/// Label of a slice: the Service it belongs to.
+/// The label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Label of a slice: who writes it.
+/// The label that names the controller managing a slice.
 pub const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// The value of `SLICE_MANAGED_BY` for slices that are decided here.
+/// This controller's value for [`SLICE_MANAGED_BY`].
 pub const SLICE_MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Label of Endpoints that are decided here.
+/// The label that names the controller managing an Endpoints object.
 pub const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
-/// Its value.
+/// This controller's value for [`ENDPOINTS_MANAGED_BY`].
 pub const ENDPOINTS_MANAGER: &str = "endpoint-controller";
-/// Label (or annotation) of objects that have no address of their own.
+/// The label on the Endpoints and slices of a headless Service.
 pub const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Annotation of Endpoints that do not name everything.
+/// The annotation on truncated Endpoints.
 pub const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// Most endpoints of one slice (upstream's default).
-pub const SLICE_ENDPOINTS: usize = 100;
-/// Slices of a Service that are known again by their names although fewer would do. Endpoints in later ones move to the first.
+/// Maximum endpoints per slice (upstream's default).
+pub const MAX_ENDPOINTS_PER_SLICE: usize = 100;
+/// Existing slices below this number are recognized even if fewer would suffice. Endpoints in
+/// higher, unneeded slices are repacked.
 const MAX_SLICE_NUMBERS_SEARCHED: usize = 100;
-/// Most addresses of Endpoints (upstream's limit); more are left out, slices have them all.
-pub const ENDPOINTS_ADDRESSES: usize = 1000;
+/// Maximum addresses in an Endpoints object (upstream's limit). EndpointSlices are not truncated.
+pub const MAX_ENDPOINTS_ADDRESSES: usize = 1000;
 
-/// What to write; slices by name.
+/// The writes that bring a Service's slices and Endpoints up to date.
 #[derive(Debug, Default, PartialEq)]
 pub struct Plan {
     pub create: Vec<EndpointSlice>,
-    /// With the metadata of what is there.
+    /// Updated slices, carrying the existing objects' metadata.
     pub replace: Vec<EndpointSlice>,
+    /// Names of slices to delete.
     pub delete: Vec<String>,
-    /// None: as it should be.
+    /// The Endpoints to write, or `None` if they are up to date.
     pub endpoints: Option<Endpoints>,
 }
 
-/// Ports as one Pod serves them.
+/// The `(name, protocol, port, appProtocol)` of each Service port, resolved for one Pod.
 type Ports = Vec<(String, String, Option<i32>, Option<String>)>;
 
-/// Decides for a Service with a selector.
+/// Plans the slices and Endpoints of a Service. `pods` are those that match its selector.
 pub fn reconcile(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>], endpoints: Option<&Endpoints>) -> Plan {
-    let behind = behind(service, pods);
-    Plan { endpoints: next_endpoints(service, &behind, endpoints), ..changes(desired_slices(service, &behind, slices), slices) }
+    let backends = collect_backends(service, pods);
+    Plan { endpoints: next_endpoints(service, &backends, endpoints), ..diff_slices(desired_slices(service, &backends, slices), slices) }
 }
 
-/// What makes the slices that are decided here, mirrors too, the desired ones.
-fn changes(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Plan {
+/// Diffs the managed slices, including mirrored ones, against `desired`.
+fn diff_slices(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
-    let mut wanted: BTreeMap<String, EndpointSlice> =
+    let mut desired_by_name: BTreeMap<String, EndpointSlice> =
         desired.into_iter().map(|slice| (slice.metadata.name.clone().unwrap_or_default(), slice)).collect();
-    for slice in slices.iter().filter(|slice| managed(&slice.metadata)) {
+    for slice in slices.iter().filter(|slice| is_managed(&slice.metadata)) {
         let name = slice.metadata.name.clone().unwrap_or_default();
-        match wanted.remove(&name) {
+        match desired_by_name.remove(&name) {
             None => plan.delete.push(name),
-            Some(desired) if same(slice, &desired) => {}
+            Some(desired) if has_same_content(slice, &desired) => {}
             Some(desired) => plan.replace.push(EndpointSlice {
                 metadata: ObjectMeta {
                     labels: desired.metadata.labels,
@@ -80,11 +81,11 @@ fn changes(desired: Vec<EndpointSlice>, slices: &[Arc<EndpointSlice>]) -> Plan {
             }),
         }
     }
-    plan.create = wanted.into_values().collect();
+    plan.create = desired_by_name.into_values().collect();
     plan
 }
 
-fn managed(metadata: &ObjectMeta) -> bool {
+fn is_managed(metadata: &ObjectMeta) -> bool {
     metadata
         .labels
         .iter()
@@ -92,22 +93,24 @@ fn managed(metadata: &ObjectMeta) -> bool {
         .any(|(key, value)| key == SLICE_MANAGED_BY && (value == SLICE_MANAGER || value == mirror::MIRROR_MANAGER))
 }
 
-fn same(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
+fn has_same_content(slice: &EndpointSlice, desired: &EndpointSlice) -> bool {
     let content = |slice: &EndpointSlice| {
         (slice.endpoints.clone().unwrap_or_default(), slice.ports.clone().unwrap_or_default(), slice.metadata.labels.clone())
     };
     content(slice) == content(desired)
 }
 
-/// None for a Pod that is behind no Service: it has ended, or has no address that a slice may hold, as in the network of a node on
-/// loopback. With such a one the slice would be refused for all others too.
+/// Returns the Pod's IP if it can back a Service.
+///
+/// Returns `None` for a terminated Pod or an address that is invalid in an EndpointSlice, such as a
+/// host-network Pod's loopback address. One invalid address would get the whole slice rejected.
 pub fn address(pod: &Pod) -> Option<&str> {
     let is_usable = |address: Ipv4Addr| !(address.is_loopback() || address.is_link_local() || address.is_unspecified());
-    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| address.parse().is_ok_and(is_usable) && !has_ended(pod))
+    pod.status.as_ref()?.pod_ip.as_deref().filter(|address| address.parse().is_ok_and(is_usable) && !has_terminated(pod))
 }
 
 /// A Pod with an address.
-struct Behind<'a> {
+struct Backend<'a> {
     pod: &'a Pod,
     address: &'a str,
     ready: bool,
@@ -115,17 +118,17 @@ struct Behind<'a> {
     ports: Ports,
 }
 
-fn behind<'a>(service: &Service, pods: &'a [Arc<Pod>]) -> Vec<Behind<'a>> {
-    let mut found: Vec<Behind<'_>> = pods
+fn collect_backends<'a>(service: &Service, pods: &'a [Arc<Pod>]) -> Vec<Backend<'a>> {
+    let mut backends: Vec<Backend<'_>> = pods
         .iter()
         .filter_map(|pod| {
             let address = address(pod)?;
             let terminating = pod.metadata.deletion_timestamp.is_some();
-            Some(Behind { pod, address, ready: is_ready(pod), terminating, ports: ports(service, pod) })
+            Some(Backend { pod, address, ready: is_ready(pod), terminating, ports: ports(service, pod) })
         })
         .collect();
-    found.sort_by_key(|behind| (behind.pod.metadata.name.clone(), behind.pod.metadata.uid.clone()));
-    found
+    backends.sort_by_key(|backend| (backend.pod.metadata.name.clone(), backend.pod.metadata.uid.clone()));
+    backends
 }
 
 fn service_ports(service: &Service) -> &[ServicePort] {
@@ -136,11 +139,11 @@ fn publishes_not_ready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
 }
 
-fn headless(service: &Service) -> bool {
+fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
-/// Ports that the Pod serves; one whose name the Pod does not know is left out.
+/// Resolves the Service's target ports for `pod`, skipping named ports that it does not declare.
 fn ports(service: &Service, pod: &Pod) -> Ports {
     let mut result: Ports = service_ports(service)
         .iter()
@@ -165,11 +168,11 @@ fn container_port(pod: &Pod, name: &str, protocol: &str) -> Option<i32> {
     Some(port.container_port)
 }
 
-/// The Pod's own name below the Service's, if it has one.
+/// Returns the Pod's hostname if its subdomain is this Service.
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
-    let below = spec.subdomain.as_deref().is_some_and(|subdomain| Some(subdomain) == service.metadata.name.as_deref());
-    spec.hostname.clone().filter(|hostname| below && !hostname.is_empty())
+    let in_subdomain = spec.subdomain.as_deref().is_some_and(|subdomain| Some(subdomain) == service.metadata.name.as_deref());
+    spec.hostname.clone().filter(|hostname| in_subdomain && !hostname.is_empty())
 }
 
 fn target(pod: &Pod) -> ObjectReference {
@@ -182,36 +185,36 @@ fn target(pod: &Pod) -> ObjectReference {
     }
 }
 
-/// At least one slice, which may be empty: it says that the Service was looked at.
-fn desired_slices(service: &Service, behind: &[Behind<'_>], present: &[Arc<EndpointSlice>]) -> Vec<EndpointSlice> {
+/// Always returns at least one slice. An empty placeholder shows that the Service was reconciled.
+fn desired_slices(service: &Service, backends: &[Backend<'_>], existing: &[Arc<EndpointSlice>]) -> Vec<EndpointSlice> {
     let mut groups: BTreeMap<Ports, Vec<Endpoint>> = BTreeMap::new();
     let publish = publishes_not_ready(service);
-    for one in behind {
+    for backend in backends {
         let endpoint = Endpoint {
-            addresses: vec![one.address.to_owned()],
+            addresses: vec![backend.address.to_owned()],
             conditions: Some(EndpointConditions {
-                ready: Some((one.ready && !one.terminating) || publish),
-                serving: Some(one.ready),
-                terminating: Some(one.terminating),
+                ready: Some((backend.ready && !backend.terminating) || publish),
+                serving: Some(backend.ready),
+                terminating: Some(backend.terminating),
             }),
-            hostname: hostname(service, one.pod),
-            node_name: one.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(target(one.pod)),
+            hostname: hostname(service, backend.pod),
+            node_name: backend.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+            target_ref: Some(target(backend.pod)),
             ..Endpoint::default()
         };
-        groups.entry(one.ports.clone()).or_default().push(endpoint);
+        groups.entry(backend.ports.clone()).or_default().push(endpoint);
     }
     if groups.is_empty() {
         return vec![slice(service, &Ports::new(), 0, Vec::new())];
     }
-    let places = places(present);
+    let slice_by_pod = slice_by_pod(existing);
     let mut slices = Vec::new();
     for (ports, endpoints) in groups {
-        // Slices that are there have numbers of earlier, larger crowds, too.
-        let numbers = 0..endpoints.len().div_ceil(SLICE_ENDPOINTS).max(MAX_SLICE_NUMBERS_SEARCHED);
+        // Existing slices may have higher numbers from when the Service had more endpoints.
+        let numbers = 0..endpoints.len().div_ceil(MAX_ENDPOINTS_PER_SLICE).max(MAX_SLICE_NUMBERS_SEARCHED);
         let numbers: BTreeMap<String, usize> = numbers.map(|number| (slice_name(service, &ports, number), number)).collect();
-        let number_of = |endpoint: &Endpoint| numbers.get(*places.get(target_uid(endpoint)?)?).copied();
-        slices.extend(spread(endpoints, number_of).into_iter().map(|(number, endpoints)| slice(service, &ports, number, endpoints)));
+        let number_of = |endpoint: &Endpoint| numbers.get(*slice_by_pod.get(target_uid(endpoint)?)?).copied();
+        slices.extend(assign_to_slices(endpoints, number_of).into_iter().map(|(number, endpoints)| slice(service, &ports, number, endpoints)));
     }
     slices
 }
@@ -220,35 +223,37 @@ fn target_uid(endpoint: &Endpoint) -> Option<&str> {
     endpoint.target_ref.as_ref()?.uid.as_deref()
 }
 
-/// The name of the slice that each Pod is in, by its UID.
-fn places(present: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
-    let mut places = BTreeMap::new();
-    for slice in present {
+/// Maps each Pod's UID to the name of its current slice.
+fn slice_by_pod(existing: &[Arc<EndpointSlice>]) -> BTreeMap<&str, &str> {
+    let mut slice_by_pod = BTreeMap::new();
+    for slice in existing {
         let name = slice.metadata.name.as_deref().unwrap_or_default();
-        places.extend(slice.endpoints.iter().flatten().filter_map(target_uid).map(|uid| (uid, name)));
+        slice_by_pod.extend(slice.endpoints.iter().flatten().filter_map(target_uid).map(|uid| (uid, name)));
     }
-    places
+    slice_by_pod
 }
 
-/// By the number of their slice. An endpoint stays where it is: slices are written one by one, and one that moved could be in none for a
-/// moment. New ones take the first room.
-fn spread(endpoints: Vec<Endpoint>, number_of: impl Fn(&Endpoint) -> Option<usize>) -> BTreeMap<usize, Vec<Endpoint>> {
+/// Groups endpoints by slice number, putting new ones in the first slice with capacity.
+///
+/// Existing endpoints keep their slice. Slices are written one at a time, so a moved endpoint could
+/// briefly be missing from all of them.
+fn assign_to_slices(endpoints: Vec<Endpoint>, number_of: impl Fn(&Endpoint) -> Option<usize>) -> BTreeMap<usize, Vec<Endpoint>> {
     let mut slices: BTreeMap<usize, Vec<Endpoint>> = BTreeMap::new();
     let mut new = Vec::new();
     for endpoint in endpoints {
-        match number_of(&endpoint).map(|number| slices.entry(number).or_default()).filter(|slice| slice.len() < SLICE_ENDPOINTS) {
+        match number_of(&endpoint).map(|number| slices.entry(number).or_default()).filter(|slice| slice.len() < MAX_ENDPOINTS_PER_SLICE) {
             Some(slice) => slice.push(endpoint),
             None => new.push(endpoint),
         }
     }
     let mut number = 0;
     for endpoint in new {
-        while slices.get(&number).is_some_and(|slice| slice.len() == SLICE_ENDPOINTS) {
+        while slices.get(&number).is_some_and(|slice| slice.len() == MAX_ENDPOINTS_PER_SLICE) {
             number += 1;
         }
         slices.entry(number).or_default().push(endpoint);
     }
-    // The order that the next decision will find.
+    // Use a stable order so that the next reconciliation finds no difference.
     let key = |endpoint: &Endpoint| endpoint.target_ref.as_ref().map(|target| (target.name.clone(), target.uid.clone()));
     slices.values_mut().for_each(|slice| slice.sort_by_cached_key(key));
     slices
@@ -263,7 +268,7 @@ fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoin
     let mut labels: BTreeMap<String, String> = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.into(), service_name);
     labels.insert(SLICE_MANAGED_BY.into(), SLICE_MANAGER.into());
-    if headless(service) {
+    if is_headless(service) {
         labels.insert(HEADLESS.into(), String::new());
     }
     EndpointSlice {
@@ -290,8 +295,8 @@ fn slice(service: &Service, ports: &Ports, number: usize, endpoints: Vec<Endpoin
     }
 }
 
-/// Five characters that tell the slices of one Service apart (FNV-1a in the alphabet of generated names). The UID makes those of a namesake
-/// others.
+/// Returns a five-character slice name suffix (FNV-1a, in the `generateName` alphabet). Hashing the
+/// UID gives a recreated Service different names.
 fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
     let mut hash = piecework_api::text::hash(format!("{uid}/{ports:?}/{number}").as_bytes());
     let mut result = String::new();
@@ -303,43 +308,43 @@ fn suffix(uid: &str, ports: &Ports, number: usize) -> String {
     result
 }
 
-/// Endpoints as they should be; None when they are.
-fn next_endpoints(service: &Service, behind: &[Behind<'_>], present: Option<&Endpoints>) -> Option<Endpoints> {
+/// Returns the Endpoints to write, or `None` if they are up to date.
+fn next_endpoints(service: &Service, backends: &[Backend<'_>], existing: Option<&Endpoints>) -> Option<Endpoints> {
     let publish = publishes_not_ready(service);
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    let shown = behind.iter().filter(|one| publish || !one.terminating).filter(|one| !one.ports.is_empty() || headless(service));
-    let all = shown.clone().count();
-    for one in shown.take(ENDPOINTS_ADDRESSES) {
+    let included = backends.iter().filter(|backend| publish || !backend.terminating).filter(|backend| !backend.ports.is_empty() || is_headless(service));
+    let total = included.clone().count();
+    for backend in included.take(MAX_ENDPOINTS_ADDRESSES) {
         let address = EndpointAddress {
-            ip: one.address.to_owned(),
-            hostname: hostname(service, one.pod),
-            node_name: one.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(target(one.pod)),
+            ip: backend.address.to_owned(),
+            hostname: hostname(service, backend.pod),
+            node_name: backend.pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+            target_ref: Some(target(backend.pod)),
         };
-        let (ready, not_ready) = groups.entry(one.ports.clone()).or_default();
-        if one.ready || publish { ready.push(address) } else { not_ready.push(address) }
+        let (ready, not_ready) = groups.entry(backend.ports.clone()).or_default();
+        if backend.ready || publish { ready.push(address) } else { not_ready.push(address) }
     }
-    let some = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
+    let non_empty = |addresses: Vec<EndpointAddress>| Some(addresses).filter(|addresses| !addresses.is_empty());
     let subsets: Vec<EndpointSubset> = groups
         .into_iter()
         .map(|(ports, (ready, not_ready))| EndpointSubset {
-            addresses: some(ready),
-            not_ready_addresses: some(not_ready),
+            addresses: non_empty(ready),
+            not_ready_addresses: non_empty(not_ready),
             ports: Some(ports.iter().map(subset_port).collect::<Vec<_>>()).filter(|ports| !ports.is_empty()),
         })
         .collect();
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(ENDPOINTS_MANAGED_BY.into(), ENDPOINTS_MANAGER.into());
-    if headless(service) {
+    if is_headless(service) {
         labels.insert(HEADLESS.into(), String::new());
     }
-    let mut annotations = present.and_then(|present| present.metadata.annotations.clone()).unwrap_or_default();
-    if all > ENDPOINTS_ADDRESSES {
+    let mut annotations = existing.and_then(|existing| existing.metadata.annotations.clone()).unwrap_or_default();
+    if total > MAX_ENDPOINTS_ADDRESSES {
         annotations.insert(OVER_CAPACITY.into(), "truncated".into());
     } else {
         annotations.remove(OVER_CAPACITY);
     }
-    let base = present.map(|present| present.metadata.clone()).unwrap_or_else(|| ObjectMeta {
+    let base = existing.map(|existing| existing.metadata.clone()).unwrap_or_else(|| ObjectMeta {
         name: service.metadata.name.clone(),
         namespace: service.metadata.namespace.clone(),
         ..ObjectMeta::default()
@@ -348,10 +353,10 @@ fn next_endpoints(service: &Service, behind: &[Behind<'_>], present: Option<&End
         metadata: ObjectMeta { labels: Some(labels), annotations: Some(annotations).filter(|map| !map.is_empty()), ..base },
         subsets: Some(subsets).filter(|subsets| !subsets.is_empty()),
     };
-    let unchanged = present.is_some_and(|present| {
-        let own = present.subsets.clone().unwrap_or_default() == next.subsets.clone().unwrap_or_default();
-        own && present.metadata.labels == next.metadata.labels
-            && present.metadata.annotations.clone().unwrap_or_default() == next.metadata.annotations.clone().unwrap_or_default()
+    let unchanged = existing.is_some_and(|existing| {
+        let same_subsets = existing.subsets.clone().unwrap_or_default() == next.subsets.clone().unwrap_or_default();
+        same_subsets && existing.metadata.labels == next.metadata.labels
+            && existing.metadata.annotations.clone().unwrap_or_default() == next.metadata.annotations.clone().unwrap_or_default()
     });
     (!unchanged).then_some(next)
 }

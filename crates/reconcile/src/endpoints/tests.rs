@@ -1,4 +1,4 @@
-//! Tables of which Pods stand behind a Service.
+//! Tests for Endpoints and EndpointSlice reconciliation.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -27,8 +27,8 @@ fn pod(name: &str, ip: &str, ready: bool, port: i32, changes: Value) -> Arc<Pod>
     Arc::new(piecework_codec::from_value(pod).unwrap())
 }
 
-/// `IP ready|serving|terminating` of all endpoints, with the port of their slice.
-fn brief(slices: &[EndpointSlice]) -> Vec<String> {
+/// Formats each endpoint as `IP:port` plus flags for ready (R), serving (S) and terminating (T).
+fn summarize(slices: &[EndpointSlice]) -> Vec<String> {
     let flag = |value: Option<bool>, text: &'static str| if value == Some(true) { text } else { "" };
     let mut all: Vec<String> = slices
         .iter()
@@ -46,7 +46,7 @@ fn brief(slices: &[EndpointSlice]) -> Vec<String> {
 }
 
 #[test]
-fn pods_with_an_address_stand_behind_their_service() {
+fn pods_with_usable_ips_become_endpoints() {
     let pods = [
         pod("a", "10.0.0.1", true, 8080, json!({})),
         pod("b", "10.0.0.2", false, 8080, json!({})),
@@ -58,8 +58,8 @@ fn pods_with_an_address_stand_behind_their_service() {
         pod("six", "fd00::1", true, 8080, json!({})),
     ];
     let plan = reconcile(&http(json!({})), &pods, &[], None);
-    assert_eq!(brief(&plan.create), ["10.0.0.1:8080 RS", "10.0.0.2:8080 ", "10.0.0.3:9090 RS", "10.0.0.4:8080 ST"]);
-    assert_eq!(plan.create.len(), 2, "one for each port number");
+    assert_eq!(summarize(&plan.create), ["10.0.0.1:8080 RS", "10.0.0.2:8080 ", "10.0.0.3:9090 RS", "10.0.0.4:8080 ST"]);
+    assert_eq!(plan.create.len(), 2, "expected one slice per port number");
     let endpoints = plan.endpoints.unwrap();
     let subsets = endpoints.subsets.unwrap();
     let ips = |addresses: &Option<Vec<EndpointAddress>>| addresses.iter().flatten().map(|address| address.ip.clone()).collect::<Vec<_>>();
@@ -68,11 +68,11 @@ fn pods_with_an_address_stand_behind_their_service() {
     assert_eq!(endpoints.metadata.labels.unwrap()[ENDPOINTS_MANAGED_BY], ENDPOINTS_MANAGER);
 
     let all = reconcile(&http(json!({"publishNotReadyAddresses": true})), &pods, &[], None);
-    assert_eq!(brief(&all.create), ["10.0.0.1:8080 RS", "10.0.0.2:8080 R", "10.0.0.3:9090 RS", "10.0.0.4:8080 RST"]);
+    assert_eq!(summarize(&all.create), ["10.0.0.1:8080 RS", "10.0.0.2:8080 R", "10.0.0.3:9090 RS", "10.0.0.4:8080 RST"]);
 }
 
 #[test]
-fn what_is_right_is_left_alone_and_the_rest_is_repaired() {
+fn writes_only_outdated_objects() {
     let service = http(json!({}));
     let pods = [pod("a", "10.0.0.1", true, 8080, json!({}))];
     let first = reconcile(&service, &pods, &[], None);
@@ -83,17 +83,17 @@ fn what_is_right_is_left_alone_and_the_rest_is_repaired() {
     let more = [pods[0].clone(), pod("b", "10.0.0.2", true, 8080, json!({}))];
     let second = reconcile(&service, &more, &slices, Some(&endpoints));
     assert_eq!((second.create.len(), second.delete.len()), (0, 0));
-    assert_eq!(brief(&second.replace), ["10.0.0.1:8080 RS", "10.0.0.2:8080 RS"]);
+    assert_eq!(summarize(&second.replace), ["10.0.0.1:8080 RS", "10.0.0.2:8080 RS"]);
 
     let none = reconcile(&service, &[], &slices, Some(&endpoints));
-    assert_eq!((none.create.len(), none.delete.len()), (1, 1), "an empty slice has no ports and so another name");
+    assert_eq!((none.create.len(), none.delete.len()), (1, 1), "the placeholder slice has no ports, so its name differs");
     assert_eq!(none.endpoints.unwrap().subsets, None);
 
     let mut foreign = (*slices[0]).clone();
     foreign.metadata.labels = None;
     foreign.metadata.name = Some("mine".into());
-    let beside = [slices[0].clone(), Arc::new(foreign)];
-    assert_eq!(reconcile(&service, &pods, &beside, Some(&endpoints)), Plan::default());
+    let with_foreign = [slices[0].clone(), Arc::new(foreign)];
+    assert_eq!(reconcile(&service, &pods, &with_foreign, Some(&endpoints)), Plan::default());
 }
 
 #[test]
@@ -106,28 +106,28 @@ fn many_endpoints_are_spread_over_slices() {
     let mut names: Vec<_> = plan.create.iter().map(|slice| slice.metadata.name.clone()).collect();
     names.dedup();
     assert_eq!(names.len(), 11);
-    assert_eq!(brief(&plan.create).len(), 1050);
+    assert_eq!(summarize(&plan.create).len(), 1050);
     let endpoints = plan.endpoints.unwrap();
-    assert_eq!(endpoints.subsets.unwrap()[0].addresses.as_ref().unwrap().len(), ENDPOINTS_ADDRESSES);
+    assert_eq!(endpoints.subsets.unwrap()[0].addresses.as_ref().unwrap().len(), MAX_ENDPOINTS_ADDRESSES);
     assert_eq!(endpoints.metadata.annotations.unwrap()[OVER_CAPACITY], "truncated");
 
-    // Who stays, stays in its slice: one Pod less or more is one write.
-    let mut present: Vec<Arc<EndpointSlice>> = plan.create.into_iter().map(Arc::new).collect();
-    let newcomer = [pod("a", "10.1.0.1", true, 80, json!({}))];
-    for (pods, written, deleted) in [(pods[1..].to_vec(), 1, 0), ([&pods[1..], &newcomer].concat(), 1, 0), (pods[1040..].to_vec(), 1, 10)] {
-        let plan = reconcile(&http(json!({})), &pods, &present, None);
+    // Endpoints keep their slice, so adding or removing one Pod takes one write.
+    let mut existing: Vec<Arc<EndpointSlice>> = plan.create.into_iter().map(Arc::new).collect();
+    let new_pod = [pod("a", "10.1.0.1", true, 80, json!({}))];
+    for (pods, written, deleted) in [(pods[1..].to_vec(), 1, 0), ([&pods[1..], &new_pod].concat(), 1, 0), (pods[1040..].to_vec(), 1, 10)] {
+        let plan = reconcile(&http(json!({})), &pods, &existing, None);
         assert_eq!((plan.create.len(), plan.replace.len(), plan.delete.len()), (0, written, deleted));
-        let is_left = |name: &Option<String>| plan.replace[0].metadata.name != *name && !plan.delete.contains(name.as_ref().unwrap());
-        present.retain(|slice| is_left(&slice.metadata.name));
-        present.push(Arc::new(plan.replace[0].clone()));
-        let again = reconcile(&http(json!({})), &pods, &present, None);
-        assert!(again.create.is_empty() && again.replace.is_empty() && again.delete.is_empty());
+        let is_untouched = |name: &Option<String>| plan.replace[0].metadata.name != *name && !plan.delete.contains(name.as_ref().unwrap());
+        existing.retain(|slice| is_untouched(&slice.metadata.name));
+        existing.push(Arc::new(plan.replace[0].clone()));
+        let second_plan = reconcile(&http(json!({})), &pods, &existing, None);
+        assert!(second_plan.create.is_empty() && second_plan.replace.is_empty() && second_plan.delete.is_empty());
     }
 }
 
-/// The names under which the Pods of an Indexed Job find each other.
+/// The Pods of an Indexed Job use these hostnames to reach each other.
 #[test]
-fn pods_of_a_headless_service_have_names() {
+fn headless_service_publishes_hostnames() {
     let service = service(json!({"clusterIP": "None", "selector": {"job-name": "j"}}));
     let named = json!({"/spec/hostname": "j-0", "/spec/subdomain": "web"});
     let other = json!({"/spec/hostname": "j-1", "/spec/subdomain": "other"});
@@ -141,18 +141,18 @@ fn pods_of_a_headless_service_have_names() {
 }
 
 #[test]
-fn endpoints_that_somebody_wrote_are_mirrored() {
+fn mirrors_user_managed_endpoints() {
     let database = service(json!({"clusterIP": "10.96.3.4", "ports": [{"port": 80}]}));
-    let written = |labels: Value| -> Endpoints {
+    let endpoints_with_labels = |labels: Value| -> Endpoints {
         let subset = json!({"addresses": [{"ip": "192.0.2.1"}, {"ip": "fd00::1"}], "notReadyAddresses": [{"ip": "192.0.2.2"}], "ports": [{"port": 5432}]});
         piecework_codec::from_value(json!({"metadata": {"name": "web", "labels": labels}, "subsets": [subset]})).unwrap()
     };
-    let plan = mirror(&database, &[], Some(&written(json!({}))));
-    assert_eq!(brief(&plan.create), ["192.0.2.1:5432 R", "192.0.2.2:5432 "]);
-    let present: Vec<_> = plan.create.into_iter().map(Arc::new).collect();
-    assert_eq!(mirror(&database, &present, Some(&written(json!({})))), Plan::default());
-    for endpoints in [None, Some(&written(json!({mirror::SKIP_MIRROR: "true"})))] {
-        assert_eq!(mirror(&database, &present, endpoints).delete.len(), 1);
+    let plan = mirror(&database, &[], Some(&endpoints_with_labels(json!({}))));
+    assert_eq!(summarize(&plan.create), ["192.0.2.1:5432 R", "192.0.2.2:5432 "]);
+    let existing: Vec<_> = plan.create.into_iter().map(Arc::new).collect();
+    assert_eq!(mirror(&database, &existing, Some(&endpoints_with_labels(json!({})))), Plan::default());
+    for endpoints in [None, Some(&endpoints_with_labels(json!({mirror::SKIP_MIRROR: "true"})))] {
+        assert_eq!(mirror(&database, &existing, endpoints).delete.len(), 1);
     }
-    assert_eq!(reconcile(&http(json!({})), &[], &present, None).delete.len(), 1, "a selector takes over");
+    assert_eq!(reconcile(&http(json!({})), &[], &existing, None).delete.len(), 1, "adding a selector must delete mirrored slices");
 }

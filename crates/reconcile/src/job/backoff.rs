@@ -1,10 +1,9 @@
-//! Delay between retries (spec/jobs.md 4.7; cap and reset as the seed says).
+//! Exponential back-off between Pod retries (spec/jobs.md 4.7; the cap and reset follow the Jobs
+//! page).
 //!
-//! In: the record in memory and the Pods whose end is seen for the first time. Out: the next record, and until when no Pod is created.
-//! Never: a delay above the cap, or a longer one because of a Pod that is being deleted.
-//!
-//! Reset: a success sets the count to the failures that finished strictly after it in the same sync; a deletion by somebody else sets it to
-//! zero unless another Pod failed in the 10 s before (`memory::RESET_WINDOW`).
+//! A success resets the count to the failures in the same sync that finished strictly later. An
+//! external Pod deletion resets it to zero, unless another Pod failed in the preceding 10 s
+//! (`memory::RESET_WINDOW`). Pods that are being deleted never increase the delay.
 
 use super::{
     memory::{BackoffRecord, LastFailure, Settings},
@@ -15,11 +14,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::backoff_curve;
 
-/// The record after the newly seen failures and successes of one sync.
-pub fn next(record: &BackoffRecord, new_failed: &[&Pod], new_succeeded: &[&Pod], now: Timestamp) -> BackoffRecord {
+/// Returns the record updated with the failures and successes first seen in this sync.
+pub fn next_record(record: &BackoffRecord, new_failed: &[&Pod], new_succeeded: &[&Pod], now: Timestamp) -> BackoffRecord {
     let failures: Vec<LastFailure> = new_failed
         .iter()
-        .filter(|pod| !pods::deleting(pod))
+        .filter(|pod| !pods::is_deleting(pod))
         .map(|pod| LastFailure { at: pods::finish_time(pod), pod_uid: ownership::uid(&pod.metadata).to_owned() })
         .collect();
     let mut next = match new_succeeded.iter().map(|pod| pods::finish_time(pod)).max() {
@@ -34,7 +33,8 @@ pub fn next(record: &BackoffRecord, new_failed: &[&Pod], new_succeeded: &[&Pod],
             ignored: record.ignored.clone(),
         },
     };
-    // A Pod ends by the clock of its node. Where that is ahead, the Job would wait for the difference as well.
+    // Finish times come from the node's clock. Clamp them so that clock skew cannot extend the
+    // delay.
     if let Some(last) = &mut next.last {
         last.at = last.at.min(now);
     }
@@ -45,13 +45,13 @@ fn count(failures: &[LastFailure]) -> u32 {
     u32::try_from(failures.len()).unwrap_or(u32::MAX)
 }
 
-/// The settings with the Job's own curve in place of the usual one, where its annotations give it (`piecework_api::backoff_curve`). A text
-/// that is no delay cannot be stored; should one turn up, the usual curve holds.
-pub fn settings_of(job: &Job, settings: &Settings) -> Settings {
-    let own = |name: &str| job.metadata.annotations.as_ref()?.get(name).and_then(|text| backoff_curve::delay(text));
+/// Applies the Job's back-off annotations (`piecework_api::backoff_curve`) to `settings`. Invalid
+/// values, which validation normally rejects, are ignored.
+pub fn settings_for_job(job: &Job, settings: &Settings) -> Settings {
+    let annotated_delay = |name: &str| job.metadata.annotations.as_ref()?.get(name).and_then(|text| backoff_curve::parse_delay(text));
     let mut settings = settings.clone();
-    settings.backoff_base = own(backoff_curve::BASE_ANNOTATION).unwrap_or(settings.backoff_base);
-    settings.backoff_cap = own(backoff_curve::CAP_ANNOTATION).unwrap_or(settings.backoff_cap);
+    settings.backoff_base = annotated_delay(backoff_curve::BASE_ANNOTATION).unwrap_or(settings.backoff_base);
+    settings.backoff_cap = annotated_delay(backoff_curve::CAP_ANNOTATION).unwrap_or(settings.backoff_cap);
     settings
 }
 
@@ -65,8 +65,8 @@ pub fn delay(failures: u32, settings: &Settings) -> SignedDuration {
     doubled.min(settings.backoff_cap)
 }
 
-/// Until when creation waits; None when it may go on.
-pub fn waits_until(record: &BackoffRecord, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
+/// Returns when the back-off expires, or `None` if Pods can be created now.
+pub fn retry_at(record: &BackoffRecord, settings: &Settings, now: Timestamp) -> Option<Timestamp> {
     let last = record.last.as_ref()?;
     let until = last.at.saturating_add(delay(record.failures, settings)).unwrap_or(Timestamp::MAX);
     (until > now).then_some(until)
@@ -87,21 +87,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_clock_is_ahead_delays_nothing() {
-        let mut world = crate::job::test_cluster::World::job(|spec| (spec.parallelism, spec.completions) = (Some(2), Some(3)));
-        world.settle();
-        world.advance(3600);
-        for (uid, code) in world.active().iter().zip([0, 1]) {
-            world.end(uid, code);
-            world.advance(1);
+    fn node_clock_skew_does_not_extend_delay() {
+        let mut cluster = crate::job::test_cluster::TestCluster::with_job(|spec| (spec.parallelism, spec.completions) = (Some(2), Some(3)));
+        cluster.settle();
+        cluster.advance(3600);
+        for (uid, code) in cluster.active().iter().zip([0, 1]) {
+            cluster.finish_pod(uid, code);
+            cluster.advance(1);
         }
-        world.advance(-3602);
-        let until = world.settle().expect("the next Pod is waited for");
-        assert_eq!(until.duration_since(world.now).as_secs(), 10);
+        cluster.advance(-3602);
+        let until = cluster.settle().expect("the Job should be in back-off");
+        assert_eq!(until.duration_since(cluster.now).as_secs(), 10);
     }
 
     #[test]
-    fn annotations_shape_the_curve_of_their_job() {
+    fn annotations_override_base_and_cap() {
         // (base, cap, delays after 1, 2, 3, 4 and very many failures in milliseconds)
         let rows = [
             (None, None, [10_000, 20_000, 40_000, 80_000, 360_000]),
@@ -119,35 +119,34 @@ mod tests {
             for (name, text) in [(backoff_curve::BASE_ANNOTATION, base), (backoff_curve::CAP_ANNOTATION, cap)] {
                 annotations.extend(text.map(|text| (name.to_owned(), text.to_owned())));
             }
-            let settings = settings_of(&job, &Settings::default());
+            let settings = settings_for_job(&job, &Settings::default());
             let delays = [1, 2, 3, 4, u32::MAX].map(|failures| delay(failures, &settings).as_millis());
             assert_eq!(delays, expected, "{base:?} {cap:?}");
         }
     }
 
-    /// The curve holds for the Job that carries it, in the middle of its life too.
     #[test]
-    fn a_job_waits_as_its_annotations_say() {
-        let mut world = crate::job::test_cluster::World::job(|spec| spec.backoff_limit = Some(20));
-        let annotate = |world: &mut crate::job::test_cluster::World, name: &str, text: &str| {
-            world.job.metadata.annotations.get_or_insert_default().insert(name.into(), text.into());
-            world.touch_job();
+    fn annotation_changes_apply_to_running_job() {
+        let mut cluster = crate::job::test_cluster::TestCluster::with_job(|spec| spec.backoff_limit = Some(20));
+        let annotate = |cluster: &mut crate::job::test_cluster::TestCluster, name: &str, text: &str| {
+            cluster.job.metadata.annotations.get_or_insert_default().insert(name.into(), text.into());
+            cluster.touch_job();
         };
-        annotate(&mut world, backoff_curve::BASE_ANNOTATION, "3s");
-        let mut waits = Vec::new();
+        annotate(&mut cluster, backoff_curve::BASE_ANNOTATION, "3s");
+        let mut delays = Vec::new();
         for round in 0..5 {
             if round == 3 {
-                annotate(&mut world, backoff_curve::CAP_ANNOTATION, "5s");
+                annotate(&mut cluster, backoff_curve::CAP_ANNOTATION, "5s");
             }
-            world.settle();
-            world.end_all(1);
-            let until = world.settle().expect("the next Pod is waited for");
-            waits.push(until.duration_since(world.now).as_secs());
-            // Looked at too early, as after a jump of the clock, it waits for the rest.
-            world.now = until - SignedDuration::from_secs(1);
-            assert_eq!((world.settle(), world.active().len()), (Some(until), 0));
-            world.now = until;
+            cluster.settle();
+            cluster.finish_all_pods(1);
+            let until = cluster.settle().expect("the Job should be in back-off");
+            delays.push(until.duration_since(cluster.now).as_secs());
+            // An early sync, for example after a clock jump, waits for the remaining time.
+            cluster.now = until - SignedDuration::from_secs(1);
+            assert_eq!((cluster.settle(), cluster.active().len()), (Some(until), 0));
+            cluster.now = until;
         }
-        assert_eq!(waits, [3, 6, 12, 5, 5]);
+        assert_eq!(delays, [3, 6, 12, 5, 5]);
     }
 }

@@ -1,11 +1,9 @@
-//! Which Pods belong to a Job: kept, adopted, released (spec/jobs.md 4.4).
-//!
-//! In: the Job and candidate Pods. Out: the Job's Pods as they will be after adoption, and what to patch. Never: takes a Pod that another
-//! controller owns.
+//! Decides which Pods a Job keeps, adopts or releases (spec/jobs.md 4.4). Pods owned by another
+//! controller are ignored.
 
 use super::{
-    memory::Known,
-    pod_summary::{self, Member},
+    memory::TrackedState,
+    pod_summary::{self, PodSummary},
 };
 use crate::{
     label_selector,
@@ -20,45 +18,49 @@ use k8s_openapi::{
 };
 use std::sync::Arc;
 
+/// The result of matching candidate Pods against a Job.
 #[derive(Debug, Default)]
 pub struct Claim<'a> {
-    /// The Job's Pods, as they came.
-    pub mine: Vec<Member<'a>>,
+    /// The Job's Pods after adoption, in input order.
+    pub owned: Vec<PodSummary<'a>>,
     pub adopt: Vec<ObjectRef>,
     pub release: Vec<ObjectRef>,
-    /// Pods that only lose the finalizer: their Job is on its way out and takes them along, but does not count them any more.
-    pub free: Vec<ObjectRef>,
+    /// Pods of a terminating Job that no longer match its selector. They lose the tracking
+    /// finalizer without being counted, and are deleted with the Job.
+    pub untrack: Vec<ObjectRef>,
 }
 
-/// The reference every Pod of the Job carries.
+/// Returns the controller reference for the Job's Pods.
 pub fn owner_reference(job: &Job) -> OwnerReference {
     ownership::controlled_by(job)
 }
 
-pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], known: &Known) -> Claim<'a> {
+/// Classifies `pods` by their controller reference and the Job's selector.
+pub fn claim<'a>(job: &Job, spec: &JobSpec, pods: &'a [Arc<Pod>], state: &TrackedState) -> Claim<'a> {
     let job_uid = ownership::uid(&job.metadata);
     let deleting = job.metadata.deletion_timestamp.is_some();
-    let mut mine = Vec::with_capacity(pods.len());
-    let (mut adopted, mut released, mut freed) = (Vec::new(), Vec::new(), Vec::new());
+    let mut owned = Vec::with_capacity(pods.len());
+    let (mut adopted, mut released, mut untracked) = (Vec::new(), Vec::new(), Vec::new());
     for pod in pods.iter().map(Arc::as_ref).filter(|pod| pod.metadata.namespace == job.metadata.namespace) {
         let selected = || label_selector::matches(spec.selector.as_ref(), pod.metadata.labels.as_ref());
         match ownership::controller(&pod.metadata) {
             Some(owner) if owner.uid != job_uid => {}
-            Some(_) if selected() => mine.push(Member::of(pod, false, spec, known)),
+            Some(_) if selected() => owned.push(PodSummary::new(pod, false, spec, state)),
             Some(_) if !deleting => released.push(pod),
-            // Nobody else would: the Job waits for the Pod, and the Pod for its finalizer.
-            Some(_) if Member::of(pod, false, spec, known).tracked() => freed.push(pod),
-            None if !deleting && !super::pods::deleting(pod) && selected() => {
+            // Avoid a deadlock: the Job's deletion waits for the Pod, which waits for this
+            // finalizer.
+            Some(_) if PodSummary::new(pod, false, spec, state).is_tracked() => untracked.push(pod),
+            None if !deleting && !super::pods::is_deleting(pod) && selected() => {
                 adopted.push(pod);
-                mine.push(Member::of(pod, true, spec, known));
+                owned.push(PodSummary::new(pod, true, spec, state));
             }
             _ => {}
         }
     }
-    Claim { mine, adopt: references(adopted), release: references(released), free: references(freed) }
+    Claim { owned, adopt: references(adopted), release: references(released), untrack: references(untracked) }
 }
 
 fn references(mut pods: Vec<&Pod>) -> Vec<ObjectRef> {
-    pods.sort_unstable_by_key(|pod| pod_summary::order(pod));
-    pods.into_iter().map(|pod| ObjectRef::of(&pod.metadata)).collect()
+    pods.sort_unstable_by_key(|pod| pod_summary::sort_key(pod));
+    pods.into_iter().map(|pod| ObjectRef::from_meta(&pod.metadata)).collect()
 }

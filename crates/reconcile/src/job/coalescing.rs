@@ -1,184 +1,186 @@
-//! Status writes that wait for more to tell (docs/compat.md): Pods that succeed in quick succession are replaced at once and counted
-//! together, and a Job that begins in a crowd is told of when something has become of its Pods.
+//! Coalesces Job status writes (docs/compat.md).
 //!
-//! In: what a sync of a Job that goes on has seen, and when its status was last written. Out: until when the status may wait. Never: a wait
-//! for a failure, a deletion, a refusal or the first success; a wait longer than `STATUS_PERIOD`.
+//! Pods that succeed in quick succession are replaced immediately but counted in one write. Under
+//! load, a new Job's first status is also deferred until one of its Pods changes. A write waits at
+//! most `STATUS_PERIOD`. Failures, deletions, rejected requests and the first success are never
+//! deferred.
 //!
-//! Nothing can get lost meanwhile: a Pod keeps its finalizer until it is noted, so every sync sees its success again.
+//! No count is lost: a Pod keeps its finalizer until it is recorded, so every sync sees it again.
 
 use super::{
-    Known,
-    pod_summary::{Member, State},
-    snapshot::Seen,
+    TrackedState,
+    pod_summary::{PodSummary, State},
+    snapshot::Snapshot,
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::JobStatus;
 
-/// How far the status of a Job may be behind Pods that only succeed, or that begin in a crowd. Upstream's is a second behind.
+/// Maximum time that a status write is deferred. Upstream batches for one second.
 pub const STATUS_PERIOD: SignedDuration = SignedDuration::from_millis(200);
-/// Successes that are worth their status writes at once.
-pub const COALESCED_SUCCESSES: usize = 64;
+/// The number of uncounted successes that triggers an immediate write.
+pub const MAX_COALESCED_SUCCESSES: usize = 64;
 
-/// None: count now. `stored`: the Job's status.
-pub(super) fn counts_at(seen: &Seen<'_>, stored: &JobStatus, known: &Known, now: Timestamp) -> Option<Timestamp> {
-    let until = period_from(known.written_at?, now)?;
+/// Returns how long counting may be deferred, or `None` to count now.
+pub(super) fn defer_counting_until(snapshot: &Snapshot<'_>, stored: &JobStatus, state: &TrackedState, now: Timestamp) -> Option<Timestamp> {
+    let until = period_end(state.written_at?, now)?;
     let only_successes = stored.succeeded.is_some()
-        && seen.uncounted.iter().all(|member| member.state == State::Succeeded)
-        && seen.terminating.is_empty()
-        && seen.backoff == known.backoff;
-    (only_successes && !is_refused(known) && seen.held.is_empty() && seen.uncounted.len() < COALESCED_SUCCESSES).then_some(until)
+        && snapshot.uncounted.iter().all(|member| member.state == State::Succeeded)
+        && snapshot.terminating.is_empty()
+        && snapshot.backoff == state.backoff;
+    (only_successes && !was_rejected(state) && snapshot.recorded_uids.is_empty() && snapshot.uncounted.len() < MAX_COALESCED_SUCCESSES).then_some(until)
 }
 
-/// The same for the first status of a Job that has none. That of a short one would be a third of its writes. `creates`: whether this sync
-/// makes Pods.
-pub(super) fn begins_at(mine: &[Member<'_>], creates: bool, known: &Known, now: Timestamp) -> Option<Timestamp> {
-    let since = if creates { known.is_new().then_some(now) } else { known.untold_since }?;
-    let nothing_to_tell = mine.iter().all(|member| member.state == State::Active && !member.ready);
-    period_from(since, now).filter(|_| known.is_crowded && nothing_to_tell && !is_refused(known))
+/// Returns how long a Job's first status may be deferred, which saves a third of a short Job's
+/// writes. `creates` is true if this sync creates Pods.
+pub(super) fn defer_first_status_until(owned: &[PodSummary<'_>], creates: bool, state: &TrackedState, now: Timestamp) -> Option<Timestamp> {
+    let since = if creates { state.is_new().then_some(now) } else { state.status_deferred_since }?;
+    let all_starting = owned.iter().all(|member| member.state == State::Active && !member.ready);
+    period_end(since, now).filter(|_| state.is_under_load && all_starting && !was_rejected(state))
 }
 
-/// None: it is over. A beginning that lies ahead is of a clock that was set back.
-fn period_from(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+/// Returns the end of the period starting at `since`, or `None` if it has elapsed or the clock
+/// moved backwards.
+fn period_end(since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     since.checked_add(STATUS_PERIOD).ok().filter(|until| (since..*until).contains(&now))
 }
 
-fn is_refused(known: &Known) -> bool {
-    known.refused || known.no_room_until.is_some()
+fn was_rejected(state: &TrackedState) -> bool {
+    state.creation_rejected || state.quota_blocked_until.is_some()
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use super::super::{Stage, test_cluster::World};
+    use super::super::{Stage, test_cluster::TestCluster};
     use super::*;
     use k8s_openapi::api::batch::v1::JobSpec;
 
-    /// Some of a thousand Pods run, and one has succeeded and was counted just now.
-    fn under_way(mode: &str, parallelism: i32) -> World {
-        let mut world = World::job(|spec| {
+    /// Builds a Job with 1000 completions whose first success has just been counted.
+    fn running_job(mode: &str, parallelism: i32) -> TestCluster {
+        let mut cluster = TestCluster::with_job(|spec| {
             (spec.completions, spec.parallelism, spec.completion_mode) = (Some(1000), Some(parallelism), Some(mode.into()));
         });
-        world.coalesces = true;
-        world.settle();
-        end(&mut world, 1, true);
-        assert_eq!(world.numbers(), (1, 0, parallelism, 0), "the first success does not wait");
-        world
+        cluster.coalesces = true;
+        cluster.settle();
+        finish_pods(&mut cluster, 1, true);
+        assert_eq!(cluster.counts(), (1, 0, parallelism, 0), "the first success must be counted immediately");
+        cluster
     }
 
-    fn end(world: &mut World, pods: usize, well: bool) -> Option<Timestamp> {
-        for uid in &world.active()[..pods] {
-            world.end(uid, i32::from(!well));
+    fn finish_pods(cluster: &mut TestCluster, pods: usize, success: bool) -> Option<Timestamp> {
+        for uid in &cluster.active()[..pods] {
+            cluster.finish_pod(uid, i32::from(!success));
         }
-        world.settle()
+        cluster.settle()
     }
 
     #[test]
-    fn successes_are_replaced_at_once_and_counted_when_the_period_is_over() {
+    fn successes_are_replaced_immediately_and_counted_later() {
         for mode in ["NonIndexed", "Indexed"] {
-            let mut world = under_way(mode, 4);
-            let due = world.now + STATUS_PERIOD;
-            for made in [7, 9, 11] {
-                assert_eq!(end(&mut world, 2, true), Some(due), "{mode}");
-                assert_eq!((world.created.len(), world.active().len(), world.numbers().0), (made, 4, 1), "{mode}");
+            let mut cluster = running_job(mode, 4);
+            let due = cluster.now + STATUS_PERIOD;
+            for created in [7, 9, 11] {
+                assert_eq!(finish_pods(&mut cluster, 2, true), Some(due), "{mode}");
+                assert_eq!((cluster.created.len(), cluster.active().len(), cluster.counts().0), (created, 4, 1), "{mode}");
             }
-            world.now = due;
-            world.observe_all();
-            let plan = world.plan();
+            cluster.now = due;
+            cluster.observe_all();
+            let plan = cluster.plan();
             assert!(plan.stages.iter().any(|stage| matches!(stage, Stage::RemoveFinalizers(pods) if pods.len() == 6)), "{plan:?}");
-            world.settle();
-            assert_eq!((world.created.len(), world.numbers()), (11, (7, 0, 4, 0)), "{mode}");
+            cluster.settle();
+            assert_eq!((cluster.created.len(), cluster.counts()), (11, (7, 0, 4, 0)), "{mode}");
         }
     }
 
     #[test]
-    fn what_does_not_wait() {
-        type Then = fn(&mut World);
-        // With what is counted as succeeded then, the success that waited included.
-        let rows: [(&str, Then, i32); 8] = [
-            ("a failure", |world| _ = end(world, 1, false), 2),
-            ("many successes", |world| _ = end(world, COALESCED_SUCCESSES - 1, true), 1 + COALESCED_SUCCESSES as i32),
-            ("a deletion", |world| world.delete(&world.active()[0]), 2),
-            ("a suspension", |world| world.change_spec(|spec| spec.suspend = Some(true)), 2),
-            ("fewer Pods", |world| world.change_spec(|spec| spec.parallelism = Some(1)), 2),
-            ("a refusal", |world| world.known.refused = true, 2),
-            ("another controller", World::crash, 2),
-            ("a clock that was set back", |world| world.advance(-3600), 2),
+    fn other_changes_flush_deferred_counts() {
+        type Trigger = fn(&mut TestCluster);
+        // The last column is the expected `succeeded`, including the deferred success.
+        let rows: [(&str, Trigger, i32); 8] = [
+            ("a failure", |cluster| _ = finish_pods(cluster, 1, false), 2),
+            ("many successes", |cluster| _ = finish_pods(cluster, MAX_COALESCED_SUCCESSES - 1, true), 1 + MAX_COALESCED_SUCCESSES as i32),
+            ("a deletion", |cluster| cluster.delete(&cluster.active()[0]), 2),
+            ("a suspension", |cluster| cluster.change_spec(|spec| spec.suspend = Some(true)), 2),
+            ("fewer Pods", |cluster| cluster.change_spec(|spec| spec.parallelism = Some(1)), 2),
+            ("a rejected request", |cluster| cluster.state.creation_rejected = true, 2),
+            ("a controller restart", TestCluster::crash, 2),
+            ("a clock that was set back", |cluster| cluster.advance(-3600), 2),
         ];
-        for (what, then, succeeded) in rows {
-            let mut world = under_way("NonIndexed", 100);
-            end(&mut world, 1, true);
-            assert_eq!(world.numbers().0, 1, "{what}");
-            then(&mut world);
-            world.settle();
-            assert_eq!(world.numbers().0, succeeded, "{what}");
+        for (case, trigger, succeeded) in rows {
+            let mut cluster = running_job("NonIndexed", 100);
+            finish_pods(&mut cluster, 1, true);
+            assert_eq!(cluster.counts().0, 1, "{case}");
+            trigger(&mut cluster);
+            cluster.settle();
+            assert_eq!(cluster.counts().0, succeeded, "{case}");
         }
     }
 
-    /// Two Pods were made, just before a second ends, and nothing is told yet.
-    fn begun_in_a_crowd() -> World {
-        let mut world = World::job(|spec| (spec.completions, spec.parallelism) = (Some(2), Some(2)));
-        world.now += SignedDuration::from_millis(950);
-        world.known.is_crowded = true;
-        assert_eq!(world.settle(), Some(world.now + STATUS_PERIOD));
-        assert_eq!((world.created.len(), &world.job.status), (2, &None));
-        world
+    /// Builds a Job that created two Pods just before a second boundary and has no status yet.
+    fn job_started_under_load() -> TestCluster {
+        let mut cluster = TestCluster::with_job(|spec| (spec.completions, spec.parallelism) = (Some(2), Some(2)));
+        cluster.now += SignedDuration::from_millis(950);
+        cluster.state.is_under_load = true;
+        assert_eq!(cluster.settle(), Some(cluster.now + STATUS_PERIOD));
+        assert_eq!((cluster.created.len(), &cluster.job.status), (2, &None));
+        cluster
     }
 
     #[test]
-    fn a_status_that_has_waited_tells_when_the_job_began() {
-        let mut world = begun_in_a_crowd();
-        let began = world.now;
-        world.now += STATUS_PERIOD;
-        assert_eq!((world.settle(), world.numbers()), (None, (0, 0, 2, 0)));
-        assert_eq!(world.status().start_time.unwrap().0.as_second(), began.as_second());
+    fn deferred_status_keeps_original_start_time() {
+        let mut cluster = job_started_under_load();
+        let start_time = cluster.now;
+        cluster.now += STATUS_PERIOD;
+        assert_eq!((cluster.settle(), cluster.counts()), (None, (0, 0, 2, 0)));
+        assert_eq!(cluster.status().start_time.unwrap().0.as_second(), start_time.as_second());
     }
 
     #[test]
-    fn what_ends_the_wait_for_a_first_status() {
-        type Then = fn(&mut World);
-        let rows: [(&str, Then); 11] = [
-            ("a Pod that runs", |world| world.start(&world.active()[0])),
-            ("a success", |world| world.end(&world.active()[0], 0)),
-            ("a failure", |world| world.end(&world.active()[0], 1)),
-            ("a deletion", |world| world.delete(&world.active()[0])),
-            ("a suspension", |world| world.change_spec(|spec| spec.suspend = Some(true))),
-            ("fewer Pods", |world| world.change_spec(|spec| spec.parallelism = Some(1))),
-            ("more Pods", |world| world.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(3), Some(3)))),
-            ("a refusal", |world| world.known.refused = true),
-            ("no crowd", |world| world.known.is_crowded = false),
-            ("another controller", |world| {
-                world.crash();
-                world.known.is_crowded = true;
+    fn changes_flush_deferred_first_status() {
+        type Trigger = fn(&mut TestCluster);
+        let rows: [(&str, Trigger); 11] = [
+            ("a Pod that runs", |cluster| cluster.start(&cluster.active()[0])),
+            ("a success", |cluster| cluster.finish_pod(&cluster.active()[0], 0)),
+            ("a failure", |cluster| cluster.finish_pod(&cluster.active()[0], 1)),
+            ("a deletion", |cluster| cluster.delete(&cluster.active()[0])),
+            ("a suspension", |cluster| cluster.change_spec(|spec| spec.suspend = Some(true))),
+            ("fewer Pods", |cluster| cluster.change_spec(|spec| spec.parallelism = Some(1))),
+            ("more Pods", |cluster| cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(3), Some(3)))),
+            ("a rejected request", |cluster| cluster.state.creation_rejected = true),
+            ("no load", |cluster| cluster.state.is_under_load = false),
+            ("a controller restart", |cluster| {
+                cluster.crash();
+                cluster.state.is_under_load = true;
             }),
-            ("a clock that was set back", |world| world.advance(-3600)),
+            ("a clock that was set back", |cluster| cluster.advance(-3600)),
         ];
-        for (what, then) in rows {
-            let mut world = begun_in_a_crowd();
-            then(&mut world);
-            world.settle();
-            assert!(world.job.status.is_some(), "{what}");
-            assert!(world.status().start_time.is_none_or(|began| began.0 <= world.now), "{what}");
+        for (case, trigger) in rows {
+            let mut cluster = job_started_under_load();
+            trigger(&mut cluster);
+            cluster.settle();
+            assert!(cluster.job.status.is_some(), "{case}");
+            assert!(cluster.status().start_time.is_none_or(|start_time| start_time.0 <= cluster.now), "{case}");
         }
     }
 
     #[test]
-    fn a_job_without_pods_is_told_of_at_once_in_a_crowd() {
+    fn status_of_job_without_pods_is_not_deferred() {
         for change in [|spec: &mut JobSpec| spec.suspend = Some(true), |spec: &mut JobSpec| spec.parallelism = Some(0)] {
-            let mut world = World::job(change);
-            world.known.is_crowded = true;
-            assert_eq!((world.settle(), world.job.status.is_some()), (None, true));
+            let mut cluster = TestCluster::with_job(change);
+            cluster.state.is_under_load = true;
+            assert_eq!((cluster.settle(), cluster.job.status.is_some()), (None, true));
         }
     }
 
     #[test]
-    fn the_last_success_does_not_wait() {
-        let mut world = World::job(|spec| spec.completions = Some(3));
-        world.coalesces = true;
-        world.settle();
+    fn last_success_is_not_deferred() {
+        let mut cluster = TestCluster::with_job(|spec| spec.completions = Some(3));
+        cluster.coalesces = true;
+        cluster.settle();
         for _ in 0..3 {
-            end(&mut world, 1, true);
+            finish_pods(&mut cluster, 1, true);
         }
-        assert_eq!((world.created.len(), world.numbers().0), (3, 3));
-        assert!(world.conditions().contains(&"Complete/CompletionsReached".to_owned()));
+        assert_eq!((cluster.created.len(), cluster.counts().0), (3, 3));
+        assert!(cluster.conditions().contains(&"Complete/CompletionsReached".to_owned()));
     }
 }

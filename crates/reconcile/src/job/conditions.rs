@@ -1,6 +1,4 @@
-//! Job conditions: reading, appending, replacing in place (spec/jobs.md 3.2).
-//!
-//! In: a status. Out: a status with one condition changed, or answers about it. Never: removes a condition, touches one of somebody else.
+//! Reads and sets Job conditions (spec/jobs.md 3.2). Conditions are never removed.
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -9,33 +7,38 @@ use k8s_openapi::{
 };
 use piecework_api::time::whole_seconds;
 
+/// The terminal condition of a successful Job.
 pub const COMPLETE: &str = "Complete";
+/// The terminal condition of a failed Job.
 pub const FAILED: &str = "Failed";
+/// The Job will complete once its Pods have terminated.
 pub const SUCCESS_CRITERIA_MET: &str = "SuccessCriteriaMet";
+/// The Job will fail once its Pods have terminated.
 pub const FAILURE_TARGET: &str = "FailureTarget";
+/// The condition that reflects `spec.suspend`.
 pub const SUSPENDED: &str = "Suspended";
 
-/// The condition of this type, if it is True.
-pub fn holds<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
+/// Returns the condition of this type if its status is `True`.
+pub fn find_true<'a>(status: &'a JobStatus, type_: &str) -> Option<&'a JobCondition> {
     status.conditions.iter().flatten().find(|condition| condition.type_ == type_ && condition.status == "True")
 }
 
-/// `Complete` or `Failed` is True.
-pub fn finished(job: &Job) -> bool {
-    job.status.as_ref().is_some_and(|status| holds(status, COMPLETE).or_else(|| holds(status, FAILED)).is_some())
+/// Returns whether the Job is `Complete` or `Failed`.
+pub fn is_finished(job: &Job) -> bool {
+    job.status.as_ref().is_some_and(|status| find_true(status, COMPLETE).or_else(|| find_true(status, FAILED)).is_some())
 }
 
-/// Appends or replaces in place; unchanged when status, reason and message are the same.
+/// Adds or replaces a condition. Returns `false` if its status, reason and message already match.
 pub fn set(status: &mut JobStatus, type_: &str, value: &str, reason: &str, message: &str, now: Timestamp) -> bool {
     let conditions = status.conditions.get_or_insert_default();
     let time = Some(Time(whole_seconds(now)));
-    // As the API server keeps it.
-    let stored = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    // The API server omits empty strings.
+    let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let new = JobCondition {
         type_: type_.to_owned(),
         status: value.to_owned(),
-        reason: stored(reason),
-        message: stored(message),
+        reason: non_empty(reason),
+        message: non_empty(message),
         last_probe_time: time.clone(),
         last_transition_time: time,
     };

@@ -1,20 +1,21 @@
-//! Exactly-once counting with tracking finalizers (spec/jobs.md 4.10).
+//! Exactly-once Pod counting with tracking finalizers (spec/jobs.md 4.10).
 //!
-//! In: the status and the Pods. Out: the status with UIDs noted, whose finalizers may go, and the status once they are gone. Never: counts
-//! a Pod whose UID is not in the stored status.
+//! A finished Pod's UID is first stored in the status, then its finalizer is removed, and only then
+//! is it added to a counter.
 
 use super::{
     failure_policy::{self, Verdict},
     indexed::Progress,
     outcome::Outcome,
-    pod_summary::{Member, State},
+    pod_summary::{PodSummary, State},
     pods,
 };
 use crate::ownership::ObjectRef;
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus, UncountedTerminatedPods};
 use std::collections::BTreeSet;
 
-/// Most UIDs held in `status.uncountedTerminatedPods` and indexes completed in one sync, together (spec/jobs.md appendix B).
+/// Limit on the UIDs in `status.uncountedTerminatedPods` plus the indexes completed in one sync
+/// (spec/jobs.md appendix B).
 pub const UNCOUNTED_LIMIT: usize = 500;
 
 /// `status.uncountedTerminatedPods` and the counters it feeds.
@@ -24,32 +25,35 @@ pub struct Tally {
     pub failed: i64,
     pub uncounted_succeeded: Vec<String>,
     pub uncounted_failed: Vec<String>,
-    /// Of an Indexed Job: `succeeded` follows from it.
+    /// Set for Indexed Jobs, whose `succeeded` is derived from it.
     pub progress: Option<Progress>,
 }
 
 impl Tally {
-    pub fn of(spec: &JobSpec, status: &JobStatus) -> Self {
+    /// Reads the counters from a stored status.
+    pub fn from_status(spec: &JobSpec, status: &JobStatus) -> Self {
         let lists = status.uncounted_terminated_pods.clone().unwrap_or_default();
         Tally {
             succeeded: i64::from(status.succeeded.unwrap_or(0)),
             failed: i64::from(status.failed.unwrap_or(0)),
             uncounted_succeeded: lists.succeeded.unwrap_or_default(),
             uncounted_failed: lists.failed.unwrap_or_default(),
-            progress: Progress::stored(spec, status),
+            progress: Progress::from_status(spec, status),
         }
     }
 
-    /// The UIDs in either list.
-    pub fn held(&self) -> BTreeSet<String> {
+    /// Returns the UIDs in both uncounted lists.
+    pub fn uncounted_uids(&self) -> BTreeSet<String> {
         self.uncounted_succeeded.iter().chain(&self.uncounted_failed).cloned().collect()
     }
 
+    /// Returns the number of uncounted UIDs.
     pub fn uncounted(&self) -> usize {
         self.uncounted_succeeded.len() + self.uncounted_failed.len()
     }
 
-    /// Steps 1 and 6: a UID whose finalizer is gone is worth one count.
+    /// Moves Pods whose finalizer is gone from the uncounted lists into the counters (steps 1 and
+    /// 6).
     pub fn flush(&mut self, has_finalizer: impl Fn(&str) -> bool) {
         let before = self.uncounted_succeeded.len();
         self.uncounted_succeeded.retain(|uid| has_finalizer(uid));
@@ -59,6 +63,7 @@ impl Tally {
         self.failed += (before - self.uncounted_failed.len()) as i64;
     }
 
+    /// Writes the counters and lists to `status`.
     pub fn write(&self, status: &mut JobStatus) {
         if let Some(progress) = &self.progress {
             progress.write(status);
@@ -72,52 +77,55 @@ impl Tally {
     }
 }
 
-/// A counter as the API prints it: zero is left out.
+/// Converts a count to its API form, which omits zero.
 pub fn counter(value: i64) -> Option<i32> {
     i32::try_from(value).ok().filter(|value| *value != 0)
 }
 
+/// The result of `record_pods`.
 #[derive(Debug, Default)]
-pub struct Noted {
-    pub strip: Vec<ObjectRef>,
+pub struct RecordedPods {
+    /// Pods whose finalizer can be removed once the status is stored.
+    pub untrack: Vec<ObjectRef>,
     /// The limit was reached; more are left for the next sync.
     pub limited: bool,
 }
 
-/// Step 2: notes UIDs and completed indexes of Pods whose finalizers may go in the tally, and says whose will.
-pub fn note(tally: &mut Tally, free: &[Member<'_>], spec: &JobSpec, outcome: Option<&Outcome>) -> Noted {
+/// Records the UIDs and completed indexes of `candidates` in the tally (step 2).
+pub fn record_pods(tally: &mut Tally, candidates: &[PodSummary<'_>], spec: &JobSpec, outcome: Option<&Outcome>) -> RecordedPods {
     let failing = matches!(outcome, Some(Outcome::Failure { .. }));
-    let early = outcome.is_some_and(Outcome::early);
-    let held = tally.held();
+    let early = outcome.is_some_and(Outcome::is_early_success);
+    let uncounted_uids = tally.uncounted_uids();
     let mut completed = BTreeSet::new();
-    let mut noted = Noted::default();
-    for member in free {
+    let mut recorded = RecordedPods::default();
+    for member in candidates {
         let (uid, pod) = (member.uid, member.pod);
         let full = tally.uncounted() + completed.len() >= UNCOUNTED_LIMIT;
-        let entry = if held.contains(uid) {
+        let entry = if uncounted_uids.contains(uid) {
             None
         } else if member.state == State::Succeeded {
             Some(Entry::Succeeded)
         } else {
-            // Also of a Pod that still runs while its Job fails: a disruption that is to be ignored is not counted then either.
-            let ignored = failure_policy::verdict(spec, pod) == Verdict::Ignore;
-            // What an early success stops has not failed, also when a crash lets this sync see it stopping or stopped (4.9.4).
-            let stopped = early && pods::deleting(pod);
+            // `Ignore` also applies to a disrupted Pod that is still running when its Job fails.
+            let ignored = failure_policy::evaluate(spec, pod) == Verdict::Ignore;
+            // Pods stopped by an early success are not failures, even if first seen after a crash
+            // (4.9.4).
+            let stopped = early && pods::is_deleting(pod);
             ((member.failed || failing) && !ignored && !stopped).then_some(Entry::Failed)
         };
-        // Indexed: a Pod without a good index counts for nothing, and a success counts once per index.
-        let adds = match (entry, &tally.progress, member.index) {
+        // Indexed Jobs skip Pods without a valid index and count one success per index.
+        let new_entry = match (entry, &tally.progress, member.index) {
             (None, ..) | (_, Some(_), None) => None,
             (Some(Entry::Succeeded), Some(progress), Some(index)) => {
-                (progress.open(index) && !completed.contains(&index)).then_some(Entry::Succeeded)
+                (progress.is_unfinished(index) && !completed.contains(&index)).then_some(Entry::Succeeded)
             }
             (entry, ..) => entry,
         };
-        if adds.is_some() && full {
-            noted.limited = true;
+        if new_entry.is_some() && full {
+            recorded.limited = true;
             continue;
         }
-        match (adds, member.index) {
+        match (new_entry, member.index) {
             (Some(Entry::Succeeded), Some(index)) => {
                 completed.insert(index);
             }
@@ -125,12 +133,12 @@ pub fn note(tally: &mut Tally, free: &[Member<'_>], spec: &JobSpec, outcome: Opt
             (Some(Entry::Failed), _) => tally.uncounted_failed.push(uid.to_owned()),
             (None, _) => {}
         }
-        noted.strip.push(ObjectRef::of(&pod.metadata));
+        recorded.untrack.push(ObjectRef::from_meta(&pod.metadata));
     }
     if let Some(progress) = tally.progress.as_mut() {
         progress.completed = progress.completed.with(completed);
     }
-    noted
+    recorded
 }
 
 #[derive(Debug, Clone, Copy)]

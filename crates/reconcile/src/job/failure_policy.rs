@@ -1,7 +1,7 @@
-//! Pod failure policy: what the end of one Pod means for its Job (spec/jobs.md 4.9.3).
+//! Evaluates a Job's Pod failure policy against a failed Pod (spec/jobs.md 4.9.3).
 //!
-//! In: the Job's spec and a Pod that passed the failed test. Out: the action of the first rule that matches. Never: counts, deletes.
-//! `FailIndex` needs a back-off limit per index; without one such a rule is skipped like any action that is not known.
+//! Rules with an unknown action are skipped, as are `FailIndex` rules without
+//! `backoffLimitPerIndex`.
 
 use super::pods;
 use k8s_openapi::api::{
@@ -10,22 +10,24 @@ use k8s_openapi::api::{
 };
 use piecework_api::pod::condition;
 
+/// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// A failure like any other; also when no rule matches.
+    /// Count the failure. This is the default when no rule matches.
     Count,
-    /// Not counted, not held against any limit.
+    /// Do not count the failure towards any limit.
     Ignore,
-    /// A failure that ends the retries of its index.
+    /// Fail the Pod's index without further retries.
     FailIndex,
-    /// The whole Job fails, with this message.
+    /// Fail the Job with this message.
     FailJob(String),
 }
 
-pub fn verdict(spec: &JobSpec, pod: &Pod) -> Verdict {
+/// Returns the action of the first rule that matches `pod`.
+pub fn evaluate(spec: &JobSpec, pod: &Pod) -> Verdict {
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return Verdict::Count };
     for (index, rule) in policy.rules.iter().enumerate() {
-        let exit = rule.on_exit_codes.as_ref().and_then(|wanted| matching_exit(wanted, pod));
+        let exit = rule.on_exit_codes.as_ref().and_then(|requirement| matching_exit(requirement, pod));
         let condition = matching_condition(rule.on_pod_conditions.as_deref().unwrap_or_default(), pod);
         if exit.is_none() && condition.is_none() {
             continue;
@@ -46,11 +48,11 @@ pub fn verdict(spec: &JobSpec, pod: &Pod) -> Verdict {
 /// Such a Pod is replaced without back-off. Other ignored failures keep theirs: no limit applies to
 /// them, so a program that always fails, or a node that rejects every Pod, would cause a tight loop.
 pub fn is_ignored_disruption(spec: &JobSpec, pod: &Pod) -> bool {
-    let disrupted = pods::deleting(pod) || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
-    disrupted && verdict(spec, pod) == Verdict::Ignore && !pods::was_rejected(pod)
+    let disrupted = pods::is_deleting(pod) || condition(pod, "DisruptionTarget").is_some_and(|target| target.status == "True");
+    disrupted && evaluate(spec, pod) == Verdict::Ignore && !pods::was_rejected(pod)
 }
 
-/// Why rule number `rule` ends the Job.
+/// Formats the message for the `FailJob` rule at index `rule`.
 fn message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<&str>) -> String {
     let (namespace, name) = (pod.metadata.namespace.as_deref().unwrap_or_default(), pod.metadata.name.as_deref().unwrap_or_default());
     match exit {
@@ -64,16 +66,16 @@ fn message(pod: &Pod, rule: usize, exit: Option<(&str, i32)>, condition: Option<
     }
 }
 
-/// The first container, app before init, that ended non-zero as the rule wants.
-fn matching_exit<'a>(wanted: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
+/// Finds the first container with a matching non-zero exit code, checking init containers last.
+fn matching_exit<'a>(requirement: &PodFailurePolicyOnExitCodesRequirement, pod: &'a Pod) -> Option<(&'a str, i32)> {
     let status = pod.status.as_ref()?;
     let app = status.container_statuses.iter().flatten();
     app.chain(status.init_container_statuses.iter().flatten())
-        .filter(|container| wanted.container_name.as_ref().is_none_or(|name| *name == container.name))
+        .filter(|container| requirement.container_name.as_ref().is_none_or(|name| *name == container.name))
         .filter_map(|container| Some((container.name.as_str(), container.state.as_ref()?.terminated.as_ref()?.exit_code)))
-        .find(|(_, code)| match wanted.operator.as_str() {
-            "In" => *code != 0 && wanted.values.contains(code),
-            "NotIn" => *code != 0 && !wanted.values.contains(code),
+        .find(|(_, code)| match requirement.operator.as_str() {
+            "In" => *code != 0 && requirement.values.contains(code),
+            "NotIn" => *code != 0 && !requirement.values.contains(code),
             _ => false,
         })
 }
@@ -125,7 +127,7 @@ mod tests {
         for (rules, expected) in rows {
             let policy = serde_json::from_value(json!({"rules": rules})).unwrap();
             let spec = JobSpec { pod_failure_policy: Some(policy), ..JobSpec::default() };
-            assert_eq!(verdict(&spec, &pod), expected, "{rules}");
+            assert_eq!(evaluate(&spec, &pod), expected, "{rules}");
         }
     }
 
@@ -139,7 +141,7 @@ mod tests {
         for (name, expected) in [("prepare", Verdict::Ignore), ("main", Verdict::Count)] {
             let policy = serde_json::from_value(rule(name)).unwrap();
             let spec = JobSpec { pod_failure_policy: Some(policy), ..JobSpec::default() };
-            assert_eq!(verdict(&spec, &pod), expected, "{name}");
+            assert_eq!(evaluate(&spec, &pod), expected, "{name}");
         }
     }
 }

@@ -1,9 +1,11 @@
-//! The five laws of `reconcile` as properties over generated histories: idempotent, order-free, monotone, bounded, stale-safe.
-//! Monotone, bounded and exactly-once are asserted by the model world on every write.
+//! Property tests that `reconcile` is idempotent, order-independent, monotonic, bounded and safe
+//! with stale caches.
+//!
+//! The model cluster asserts monotonicity, bounds and exactly-once counting on every write.
 
 #![allow(clippy::unwrap_used)]
 
-use super::{test_cluster::World, *};
+use super::{test_cluster::TestCluster, *};
 use crate::ownership;
 use k8s_openapi::api::batch::v1::{SuccessPolicy, SuccessPolicyRule};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -13,7 +15,7 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Reconcile on the caches as they are; apply that many stages.
+    /// Reconcile from the current caches and apply this many stages.
     Sync(usize),
     Observe {
         job: usize,
@@ -25,7 +27,7 @@ enum Step {
     Advance(i64),
     Crash,
     Parallelism(i32),
-    /// Both of an Indexed Job at once.
+    /// Set both `completions` and `parallelism` of an Indexed Job.
     Resize(i32),
     Suspend(bool),
     /// The Pod is marked as disrupted.
@@ -51,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Debug, Clone)]
-struct Shape {
+struct JobConfig {
     completions: Option<i32>,
     parallelism: i32,
     backoff_limit: i32,
@@ -67,16 +69,16 @@ struct Shape {
 #[derive(Debug, Clone)]
 struct Indexed {
     per_index: Option<i32>,
-    most_failed: Option<i32>,
+    max_failed: Option<i32>,
     /// Indexes and count of a success rule.
     success: Option<(Option<&'static str>, Option<i32>)>,
 }
 
-fn shape() -> impl Strategy<Value = Shape> {
+fn config() -> impl Strategy<Value = JobConfig> {
     let numbers = (prop::option::of(0i32..7), 0i32..6, 0i32..5, prop::option::weighted(0.2, 0i64..200));
     let switches = (any::<bool>(), prop::bool::weighted(0.1), prop::bool::weighted(0.3), any::<bool>());
     (numbers, switches, prop::option::of(indexed())).prop_map(
-        |((completions, parallelism, backoff_limit, deadline), (only_terminal, suspended, failure_policy, coalesces), indexed)| Shape {
+        |((completions, parallelism, backoff_limit, deadline), (only_terminal, suspended, failure_policy, coalesces), indexed)| JobConfig {
             completions: if indexed.is_some() { completions.or(Some(5)) } else { completions },
             parallelism,
             backoff_limit,
@@ -93,30 +95,30 @@ fn shape() -> impl Strategy<Value = Shape> {
 fn indexed() -> impl Strategy<Value = Indexed> {
     let rule = (prop::option::of(prop::sample::select(&["", "1", "0,2", "1-3"][..])), prop::option::of(0i32..4));
     (prop::option::of(0i32..3), prop::option::of(0i32..4), prop::option::weighted(0.3, rule)).prop_map(
-        |(per_index, most_failed, success)| Indexed { per_index, most_failed: most_failed.filter(|_| per_index.is_some()), success },
+        |(per_index, max_failed, success)| Indexed { per_index, max_failed: max_failed.filter(|_| per_index.is_some()), success },
     )
 }
 
-fn world(shape: &Shape) -> World {
-    let mut world = World::job(|spec| {
-        spec.completions = shape.completions;
-        spec.parallelism = Some(shape.parallelism);
-        spec.backoff_limit = Some(shape.backoff_limit);
-        spec.active_deadline_seconds = shape.deadline;
-        spec.suspend = Some(shape.suspended);
-        spec.pod_replacement_policy = Some(if shape.only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
-        let per_index = shape.indexed.as_ref().and_then(|indexed| indexed.per_index);
-        if shape.failure_policy {
+fn cluster(config: &JobConfig) -> TestCluster {
+    let mut cluster = TestCluster::with_job(|spec| {
+        spec.completions = config.completions;
+        spec.parallelism = Some(config.parallelism);
+        spec.backoff_limit = Some(config.backoff_limit);
+        spec.active_deadline_seconds = config.deadline;
+        spec.suspend = Some(config.suspended);
+        spec.pod_replacement_policy = Some(if config.only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
+        let per_index = config.indexed.as_ref().and_then(|indexed| indexed.per_index);
+        if config.failure_policy {
             let rule = |action: &str, code: i32| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
             let disrupted = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
             let fatal = if per_index.is_some() { "FailIndex" } else { "Count" };
             let rules = json!({"rules": [disrupted, rule("Ignore", 7), rule(fatal, 42), rule("FailJob", 9)]});
             spec.pod_failure_policy = serde_json::from_value(rules).unwrap();
         }
-        if let Some(indexed) = &shape.indexed {
+        if let Some(indexed) = &config.indexed {
             spec.completion_mode = Some("Indexed".into());
             spec.backoff_limit_per_index = per_index;
-            spec.max_failed_indexes = indexed.most_failed;
+            spec.max_failed_indexes = indexed.max_failed;
             if per_index.is_some() {
                 spec.backoff_limit = Some(i32::MAX);
             }
@@ -126,120 +128,121 @@ fn world(shape: &Shape) -> World {
             }
         }
     });
-    (world.coalesces, world.known.is_crowded) = (shape.coalesces, shape.coalesces);
-    world
+    (cluster.coalesces, cluster.state.is_under_load) = (config.coalesces, config.coalesces);
+    cluster
 }
 
-fn nth(world: &World, index: usize) -> Option<String> {
-    let uids: Vec<&String> = world.pods.keys().collect();
+fn nth_pod(cluster: &TestCluster, index: usize) -> Option<String> {
+    let uids: Vec<&String> = cluster.pods.keys().collect();
     (!uids.is_empty()).then(|| uids[index % uids.len()].clone())
 }
 
-fn play(world: &mut World, step: &Step) {
+fn apply_step(cluster: &mut TestCluster, step: &Step) {
     match step {
         Step::Sync(stages) => {
-            let plan = world.plan();
-            world.apply(&plan, *stages);
+            let plan = cluster.plan();
+            cluster.apply(&plan, *stages);
         }
-        Step::Observe { job, pods } => world.observe(*job, *pods),
-        Step::Advance(seconds) => world.advance(*seconds),
-        Step::Crash => world.crash(),
+        Step::Observe { job, pods } => cluster.observe(*job, *pods),
+        Step::Advance(seconds) => cluster.advance(*seconds),
+        Step::Crash => cluster.crash(),
         Step::Resize(size) => {
-            if world.indexed() {
-                world.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(*size), Some(*size)));
+            if cluster.is_indexed() {
+                cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(*size), Some(*size)));
             }
         }
-        Step::Suspend(suspend) => world.change_spec(|spec| spec.suspend = Some(*suspend)),
+        Step::Suspend(suspend) => cluster.change_spec(|spec| spec.suspend = Some(*suspend)),
         Step::Disrupt(index) => {
-            if let Some(uid) = nth(world, *index) {
-                world.disrupt(&uid);
+            if let Some(uid) = nth_pod(cluster, *index) {
+                cluster.disrupt(&uid);
             }
         }
-        Step::Parallelism(parallelism) => world.change_spec(|spec| spec.parallelism = Some(*parallelism)),
+        Step::Parallelism(parallelism) => cluster.change_spec(|spec| spec.parallelism = Some(*parallelism)),
         Step::DeleteJob => {
-            // One in a few histories: a Job that is being deleted hides most other behaviour.
-            if world.created.len() > 6 && world.job.metadata.deletion_timestamp.is_none() {
-                world.job.metadata.deletion_timestamp = Some(Time(world.now));
-                world.touch_job();
+            // Keep this rare, because a terminating Job masks most other behaviour.
+            if cluster.created.len() > 6 && cluster.job.metadata.deletion_timestamp.is_none() {
+                cluster.job.metadata.deletion_timestamp = Some(Time(cluster.now));
+                cluster.touch_job();
             }
         }
         Step::Start(index) => {
-            if let Some(uid) = nth(world, *index) {
-                world.start(&uid);
+            if let Some(uid) = nth_pod(cluster, *index) {
+                cluster.start(&uid);
             }
         }
         Step::End(index, code) => {
-            if let Some(uid) = nth(world, *index) {
-                world.end(&uid, *code);
+            if let Some(uid) = nth_pod(cluster, *index) {
+                cluster.finish_pod(&uid, *code);
             }
         }
         Step::Delete(index) => {
-            if let Some(uid) = nth(world, *index) {
-                world.delete(&uid);
+            if let Some(uid) = nth_pod(cluster, *index) {
+                cluster.delete(&uid);
             }
         }
     }
 }
 
-/// Lets every Pod end well and time pass until the Job rests.
-fn heal(world: &mut World) {
-    let spec = world.job.spec.as_ref().unwrap();
+/// Lets every Pod succeed and advances time until the Job settles.
+fn run_to_completion(cluster: &mut TestCluster) {
+    let spec = cluster.job.spec.as_ref().unwrap();
     if spec.parallelism == Some(0) || spec.suspend == Some(true) {
-        world.change_spec(|spec| {
+        cluster.change_spec(|spec| {
             spec.suspend = Some(false);
             spec.parallelism = spec.parallelism.filter(|parallelism| *parallelism > 0).or(Some(2));
         });
     }
     for _ in 0..50 {
-        let wait = world.settle();
-        if conditions::finished(&world.job) || world.job.metadata.deletion_timestamp.is_some() {
+        let wait = cluster.settle();
+        if conditions::is_finished(&cluster.job) || cluster.job.metadata.deletion_timestamp.is_some() {
             break;
         }
         if let Some(at) = wait {
-            world.now = world.now.max(at);
+            cluster.now = cluster.now.max(at);
         }
-        world.end_all(0);
+        cluster.finish_all_pods(0);
     }
-    world.end_all(0);
-    world.settle();
+    cluster.finish_all_pods(0);
+    cluster.settle();
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 600, ..ProptestConfig::default() })]
 
-    /// Stale-safe, monotone, bounded, exactly-once: whatever is stale, cut or lost, the audits of the world hold, and healed Jobs settle.
+    /// Invariants hold despite stale caches, partial plans and crashes, and the Job eventually
+    /// settles.
     #[test]
-    fn every_history_settles_with_exact_counts(shape in shape(), steps in prop::collection::vec(step(), 0..80)) {
-        let mut world = world(&shape);
+    fn every_history_settles_with_exact_counts(shape in config(), steps in prop::collection::vec(step(), 0..80)) {
+        let mut world = cluster(&shape);
         for step in &steps {
-            play(&mut world, step);
+            apply_step(&mut world, step);
         }
-        heal(&mut world);
+        run_to_completion(&mut world);
         let deleting = world.job.metadata.deletion_timestamp.is_some();
-        prop_assert!(deleting || conditions::finished(&world.job), "{:?} {:?}", world.status(), world.plan());
-        let uncounted: Vec<&String> = world.ended.iter().filter(|(uid, pod)| !world.accounted(uid, pod)).map(|(uid, _)| uid).collect();
-        prop_assert!(uncounted.is_empty(), "ended and never counted: {uncounted:?}");
+        prop_assert!(deleting || conditions::is_finished(&world.job), "{:?} {:?}", world.status(), world.plan());
+        let uncounted: Vec<&String> = world.terminated.iter().filter(|(uid, pod)| !world.is_accounted_for(uid, pod)).map(|(uid, _)| uid).collect();
+        prop_assert!(uncounted.is_empty(), "terminated Pods were never counted: {uncounted:?}");
         for pod in world.pods.values() {
             prop_assert!(!ownership::has_finalizer(&pod.metadata, crate::ownership::TRACKING_FINALIZER));
         }
-        if let Some(complete) = conditions::holds(&world.status(), conditions::COMPLETE) {
+        if let Some(complete) = conditions::find_true(&world.status(), conditions::COMPLETE) {
             let early = complete.reason.as_deref() == Some("SuccessPolicy");
-            let enough = if shape.completions.is_some() { world.least_completions } else { 1 };
-            prop_assert!(early || deleting || world.numbers().0 >= enough);
-            // A Job that was complete for a while with fewer indexes stays so.
-            let resized = shape.completions.is_some_and(|completions| world.least_completions < completions);
+            let required = if shape.completions.is_some() { world.min_completions } else { 1 };
+            prop_assert!(early || deleting || world.counts().0 >= required);
+            // A Job that completed while scaled down stays complete.
+            let resized = shape.completions.is_some_and(|completions| world.min_completions < completions);
             let failed = world.status().failed_indexes.unwrap_or_default();
             prop_assert!(failed.is_empty() || early || resized, "{failed}");
         }
     }
 
-    /// Idempotent: with everything applied and seen, the next plan is empty unless a limit cut this one. Pods that vanish because the plan
-    /// freed or deleted them are a change of the world; about those one more status write is due.
+    /// Once a plan is applied and observed, the next one is empty unless a batch limit was hit.
+    /// Pods that disappear as a result of the plan may cause one more status write.
     #[test]
-    fn applied_plans_leave_nothing_to_do(shape in shape(), steps in prop::collection::vec(step(), 0..60)) {
-        let mut world = world(&shape);
+    fn applied_plans_leave_nothing_to_do(shape in config(), steps in prop::collection::vec(step(), 0..60)) {
+        let mut world = cluster(&shape);
         for step in &steps {
-            play(&mut world, step);
+            apply_step(&mut world, step);
         }
         world.observe_all();
         let plan = world.plan();
@@ -247,10 +250,10 @@ proptest! {
         prop_assert!(world.apply(&plan, usize::MAX), "{plan:?}");
         world.observe_all();
         let mut next = world.plan();
-        // Two things of Indexed Jobs take one sync more: after surplus Pods went, missing ones are made; and a replacement that is there
-        // frees the failed Pod whose count it took over.
+        // Indexed Jobs need an extra sync to create Pods after deleting surplus ones, and to remove
+        // a failed Pod's finalizer once its replacement exists.
         let removed = plan.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { uncounted: true, .. }));
-        for allowed in [removed && world.indexed(), shape.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())] {
+        for allowed in [removed && world.is_indexed(), shape.indexed.as_ref().is_some_and(|indexed| indexed.per_index.is_some())] {
             let creates = next.stages.iter().any(|stage| matches!(stage, Stage::CreatePods(_)));
             if allowed && (removed || !creates) {
                 prop_assert!(!next.stages.iter().any(|stage| matches!(stage, Stage::DeletePods { .. })), "{plan:#?}\nthen\n{next:#?}");
@@ -264,18 +267,17 @@ proptest! {
         prop_assert!(next.is_empty() || vanished || plan.requeue_at.is_some_and(|at| at <= world.now), "{plan:#?}\nthen\n{next:#?}");
     }
 
-    /// Order-free: the order of the Pods does not change the plan.
     #[test]
-    fn the_order_of_pods_does_not_matter(shape in shape(), steps in prop::collection::vec(step(), 0..60), rotation in 0usize..7) {
-        let mut world = world(&shape);
+    fn the_order_of_pods_does_not_matter(shape in config(), steps in prop::collection::vec(step(), 0..60), rotation in 0usize..7) {
+        let mut world = cluster(&shape);
         for step in &steps {
-            play(&mut world, step);
+            apply_step(&mut world, step);
         }
         let (job, mut pods) = world.cached();
-        let plan = reconcile(&job, &pods, &world.known, world.now);
+        let plan = reconcile(&job, &pods, &world.state, world.now);
         pods.reverse();
-        let turn = if pods.is_empty() { 0 } else { rotation % pods.len() };
-        pods.rotate_left(turn);
-        prop_assert_eq!(plan, reconcile(&job, &pods, &world.known, world.now));
+        let offset = if pods.is_empty() { 0 } else { rotation % pods.len() };
+        pods.rotate_left(offset);
+        prop_assert_eq!(plan, reconcile(&job, &pods, &world.state, world.now));
     }
 }

@@ -1,7 +1,7 @@
-//! One reconciliation of a Job (spec/jobs.md section 4; the seed where it says more).
+//! Reconciles a Job (spec/jobs.md section 4, supplemented by the Jobs page).
 //!
-//! In: the Job and its Pods as the caches show them, what is known in memory, the time. Out: a `Plan`. Never: I/O, a clock, randomness,
-//! logging, a `Result`. One file per concern, and one per policy: indexed, per_index, failure_policy, success_policy, replacement, suspend.
+//! [`reconcile`] is a pure, infallible function from the cached Job, its Pods, the [`TrackedState`]
+//! and the current time to a [`Plan`]. Each Job policy has its own submodule.
 
 pub mod backoff;
 pub mod claim;
@@ -48,51 +48,53 @@ mod test_cluster;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-pub use memory::{Fact, Known, Settings};
+pub use memory::{Observation, TrackedState, Settings};
 pub use plan::{Event, Plan, Problem, Stage, StatusWrite};
 use std::sync::Arc;
-use sync::Sync;
+use sync::JobSync;
 
 /// The value of `spec.managedBy` that means the built-in controller (4.14).
-pub const OWN_MANAGER: &str = "kubernetes.io/job-controller";
+pub const BUILTIN_MANAGER: &str = "kubernetes.io/job-controller";
 
-/// Whether this controller is the one to handle the Job.
-pub fn managed(job: &Job, settings: &Settings) -> bool {
+/// Returns whether this controller manages the Job.
+pub fn is_managed(job: &Job, settings: &Settings) -> bool {
     match job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()) {
         None => settings.unmanaged,
         Some(manager) => manager == settings.managed_by,
     }
 }
 
-/// What to do about `job` now. `pods`: at least the Pods it controls and the ones without a controller that its selector matches, each
-/// once; more do no harm.
-pub fn reconcile(job: &Job, pods: &[Arc<Pod>], known: &Known, now: Timestamp) -> Plan {
+/// Computes the plan for `job` at `now`.
+///
+/// `pods` must include, without duplicates, every Pod the Job controls and every orphan that
+/// matches its selector. Other Pods are ignored.
+pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let Some(spec) = job.spec.as_ref() else { return plan };
-    if !managed(job, &known.settings) || conditions::finished(job) {
+    if !is_managed(job, &state.settings) || conditions::is_finished(job) {
         return plan;
     }
-    if spec.completion_mode.as_deref().is_some_and(|mode| mode != "NonIndexed") && !indexed::indexed(spec) {
-        plan.tell(true, "UnknownCompletionMode", "Skipped Job sync because completion mode is unknown");
+    if spec.completion_mode.as_deref().is_some_and(|mode| mode != "NonIndexed") && !indexed::is_indexed(spec) {
+        plan.push_event(true, "UnknownCompletionMode", "Skipped Job sync because completion mode is unknown");
         return plan;
     }
     plan.problems = supported::problems(spec);
     if !plan.problems.is_empty() {
         return plan;
     }
-    if let Some(until) = known.waits_until(job, now) {
+    if let Some(until) = state.postponed_until(job, now) {
         plan.requeue(until);
         return plan;
     }
-    let claim = claim::claim(job, spec, pods, known);
+    let claim = claim::claim(job, spec, pods, state);
     if !claim.release.is_empty() {
         plan.stages.push(Stage::ReleasePods(claim.release));
     }
     if !claim.adopt.is_empty() {
         plan.stages.push(Stage::AdoptPods(claim.adopt));
     }
-    if !claim.free.is_empty() {
-        plan.stages.push(Stage::RemoveFinalizers(claim.free));
+    if !claim.untrack.is_empty() {
+        plan.stages.push(Stage::RemoveFinalizers(claim.untrack));
     }
-    Sync::new(job, spec, &claim.mine, known, now, plan).run()
+    JobSync::new(job, spec, &claim.owned, state, now, plan).run()
 }

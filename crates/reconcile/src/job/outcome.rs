@@ -1,13 +1,10 @@
-//! Whether the Job is to finish, and how (spec/jobs.md 4.6; first match wins).
-//!
-//! In: the Job, its Pods, the totals so far, the time. Out: an outcome with the reason and message of its conditions. Never: deletes or
-//! counts.
+//! Decides whether a Job has succeeded or failed (spec/jobs.md 4.6). The first matching rule wins.
 
 use super::{
     conditions,
     failure_policy::{self, Verdict},
     indexed::Progress,
-    pod_summary::{Member, State},
+    pod_summary::{PodSummary, State},
     pods, success_policy, suspend,
 };
 use jiff::{SignedDuration, Timestamp};
@@ -17,6 +14,7 @@ use k8s_openapi::{
 };
 use piecework_api::time::whole_seconds;
 
+/// A Job's result, with the reason and message for its conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     Success { reason: String, message: String },
@@ -24,12 +22,13 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Returns the outcome of a Job that reached its completion count.
     pub fn completions_reached() -> Self {
         Outcome::Success { reason: "CompletionsReached".into(), message: "Reached expected number of succeeded pods".into() }
     }
 
-    /// A success policy ends the Job although Pods may still run.
-    pub fn early(&self) -> bool {
+    /// Returns whether a success policy completed the Job, possibly with Pods still running.
+    pub fn is_early_success(&self) -> bool {
         matches!(self, Outcome::Success { reason, .. } if reason == SUCCESS_POLICY)
     }
 
@@ -38,21 +37,22 @@ impl Outcome {
     }
 
     /// Sets the interim condition.
-    pub fn announce(&self, status: &mut JobStatus, now: Timestamp) {
+    pub fn set_interim_condition(&self, status: &mut JobStatus, now: Timestamp) {
         let (interim, _, reason, message) = self.parts();
         conditions::set(status, interim, "True", reason, message, now);
     }
 
-    /// Sets the terminal condition, and the times that go with it.
+    /// Sets the terminal condition and its timestamps.
     pub fn finish(&self, status: &mut JobStatus, now: Timestamp) {
         let (_, terminal, reason, message) = self.parts();
-        // A suspended Job has no start time, but may still end; a finished one must have it (3.4).
+        // A finished Job needs a start time, even if it was suspended (3.4).
         let started = status.start_time.get_or_insert(Time(whole_seconds(now))).0;
-        // A clock that was set back since must not put the end before the start, which no API server would store.
-        let ended = now.max(started);
-        conditions::set(status, terminal, "True", reason, message, ended);
+        // The API server rejects a completion time before the start time, which a clock step could
+        // cause.
+        let finished_at = now.max(started);
+        conditions::set(status, terminal, "True", reason, message, finished_at);
         if matches!(self, Outcome::Success { .. }) {
-            status.completion_time = Some(Time(whole_seconds(ended)));
+            status.completion_time = Some(Time(whole_seconds(finished_at)));
         }
     }
 
@@ -65,86 +65,87 @@ impl Outcome {
     }
 }
 
-/// When the Job's own deadline passes; None while suspended or without one.
+/// Returns when `activeDeadlineSeconds` expires, or `None` if it is unset or the Job is suspended.
 pub fn deadline(spec: &JobSpec, status: &JobStatus) -> Option<Timestamp> {
-    let seconds = spec.active_deadline_seconds.filter(|_| !suspend::suspended(spec))?;
+    let seconds = spec.active_deadline_seconds.filter(|_| !suspend::is_suspended(spec))?;
     let start = status.start_time.as_ref()?.0;
     Some(start.saturating_add(SignedDuration::from_secs(seconds)).unwrap_or(Timestamp::MAX))
 }
 
-/// What the interim condition says: it is final.
-pub fn decided(status: &JobStatus) -> Option<Outcome> {
-    let text = |condition: &JobCondition| (condition.reason.clone().unwrap_or_default(), condition.message.clone().unwrap_or_default());
-    if let Some(condition) = conditions::holds(status, conditions::SUCCESS_CRITERIA_MET) {
-        let (reason, message) = text(condition);
+/// Returns the outcome recorded in an interim condition. Once recorded, it never changes.
+pub fn from_conditions(status: &JobStatus) -> Option<Outcome> {
+    let reason_and_message = |condition: &JobCondition| (condition.reason.clone().unwrap_or_default(), condition.message.clone().unwrap_or_default());
+    if let Some(condition) = conditions::find_true(status, conditions::SUCCESS_CRITERIA_MET) {
+        let (reason, message) = reason_and_message(condition);
         return Some(Outcome::Success { reason, message });
     }
-    let (reason, message) = text(conditions::holds(status, conditions::FAILURE_TARGET)?);
+    let (reason, message) = reason_and_message(conditions::find_true(status, conditions::FAILURE_TARGET)?);
     Some(Outcome::Failure { reason, message })
 }
 
-/// The outcome that does not depend on managing Pods first. `failed`: failures so far; `progress`: that of an Indexed Job, with this sync's
-/// Pods.
+/// Returns the outcome, if one can be determined before scaling.
+///
+/// `failed` and `progress` include the Pods first seen in this sync.
 pub fn decide(
     spec: &JobSpec,
     status: &JobStatus,
-    mine: &[Member<'_>],
+    owned: &[PodSummary<'_>],
     failed: i64,
     progress: Option<&Progress>,
     now: Timestamp,
 ) -> Option<Outcome> {
-    if let Some(outcome) = decided(status) {
+    if let Some(outcome) = from_conditions(status) {
         return Some(outcome);
     }
-    // All Pods that are still there are looked at, counted or not. But what was taken away uncounted (4.8) did not fail by itself: its node
-    // tells how it ended, and only then it is gone.
-    let own_end = |member: &Member<'_>| member.tracked() || !pods::deleting(member.pod);
-    let fatal = mine.iter().filter(|member| member.failed).filter_map(|member| match failure_policy::verdict(spec, member.pod) {
-        Verdict::FailJob(message) if own_end(member) => Some((member.order(), message)),
+    // Check counted Pods too, but skip those the controller deleted without counting (4.8). Their
+    // exit code, reported just before they disappear, results from the deletion.
+    let is_genuine_failure = |member: &PodSummary<'_>| member.is_tracked() || !pods::is_deleting(member.pod);
+    let fatal = owned.iter().filter(|member| member.failed).filter_map(|member| match failure_policy::evaluate(spec, member.pod) {
+        Verdict::FailJob(message) if is_genuine_failure(member) => Some((member.sort_key(), message)),
         _ => None,
     });
     if let Some((_, message)) = fatal.min() {
         return Some(Outcome::failure("PodFailurePolicy", &message));
     }
-    let unset = if spec.backoff_limit_per_index.is_some() { i32::MAX } else { DEFAULT_BACKOFF_LIMIT };
-    let limit = i64::from(spec.backoff_limit.unwrap_or(unset));
-    if failed > limit || restart_budget_used(spec, limit, mine) {
+    let default_limit = if spec.backoff_limit_per_index.is_some() { i32::MAX } else { DEFAULT_BACKOFF_LIMIT };
+    let limit = i64::from(spec.backoff_limit.unwrap_or(default_limit));
+    if failed > limit || restart_budget_used(spec, limit, owned) {
         return Some(Outcome::failure("BackoffLimitExceeded", "Job has reached the specified backoff limit"));
     }
     if deadline(spec, status).is_some_and(|deadline| deadline <= now) {
         return Some(Outcome::failure("DeadlineExceeded", "Job was active longer than specified deadline"));
     }
     let progress = progress?;
-    if let Some(outcome) = failed_indexes(spec, progress) {
+    if let Some(outcome) = check_failed_indexes(spec, progress) {
         return Some(outcome);
     }
-    let rule = success_policy::matched(spec, progress)?;
+    let rule = success_policy::find_matching_rule(spec, progress)?;
     Some(Outcome::Success { reason: SUCCESS_POLICY.into(), message: format!("Matched rules at index {rule}") })
 }
 
-/// Step 6: too many indexes were given up, or nothing is left to run and some were.
-fn failed_indexes(spec: &JobSpec, progress: &Progress) -> Option<Outcome> {
+/// Fails the Job if too many indexes failed, or if all finished and any failed (step 6).
+fn check_failed_indexes(spec: &JobSpec, progress: &Progress) -> Option<Outcome> {
     let failed = progress.failed.len();
-    if spec.max_failed_indexes.is_some_and(|most| failed > i64::from(most)) {
+    if spec.max_failed_indexes.is_some_and(|max| failed > i64::from(max)) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(Outcome::failure("MaxFailedIndexesExceeded", message));
     }
-    let over = failed > 0 && failed + progress.completed.len() >= i64::from(progress.limit);
-    over.then(|| Outcome::failure("FailedIndexes", "Job has failed indexes"))
+    let finished_with_failures = failed > 0 && failed + progress.completed.len() >= i64::from(progress.limit);
+    finished_with_failures.then(|| Outcome::failure("FailedIndexes", "Job has failed indexes"))
 }
 
 const SUCCESS_POLICY: &str = "SuccessPolicy";
 
-/// Default of `spec.backoffLimit` without a limit per index (seed: 6).
+/// The default `spec.backoffLimit` without `backoffLimitPerIndex`, per the Jobs page.
 pub const DEFAULT_BACKOFF_LIMIT: i32 = 6;
 
 /// 4.7.3: in-place restarts under `restartPolicy: OnFailure` use up the retry budget.
-fn restart_budget_used(spec: &JobSpec, limit: i64, mine: &[Member<'_>]) -> bool {
+fn restart_budget_used(spec: &JobSpec, limit: i64, owned: &[PodSummary<'_>]) -> bool {
     let policy = spec.template.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
     if policy != Some("OnFailure") {
         return false;
     }
-    let restarts: i64 = mine
+    let restarts: i64 = owned
         .iter()
         .filter(|member| matches!(member.state, State::Active | State::Terminating))
         .map(|member| pods::restarts(member.pod))

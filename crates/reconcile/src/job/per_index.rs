@@ -1,7 +1,7 @@
-//! Retries per index: how often an index has failed, when it is given up, when it may try again (spec/jobs.md 4.9.2, 4.7.4).
+//! Per-index retry limits and back-off (spec/jobs.md 4.9.2, 4.7.4).
 //!
-//! In: the spec, failed Pods of an Indexed Job. Out: indexes given up, Pods whose finalizer hands the count over, delays. Never: memory;
-//! the counts are annotations of the Pods, so a restart of the controller loses none.
+//! Failure counts are stored in Pod annotations and copied to each replacement, so they survive
+//! controller restarts.
 
 use super::{
     backoff,
@@ -9,21 +9,21 @@ use super::{
     index_set::IndexSet,
     indexed::Progress,
     memory::Settings,
-    pod_summary::{Member, State},
+    pod_summary::{PodSummary, State},
     pods,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use std::collections::BTreeMap;
 
-/// Annotation: failures of this index before the Pod was made.
+/// Annotation: failures of this index before the Pod was created.
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Annotation: failures of this index that the failure policy ignored; absent while there are none.
 pub const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 /// Annotation: how many of the ignored failures were disruptions; absent while there are none.
 pub const DISRUPTION_COUNT: &str = "piecework.dev/job-index-disruption-count";
 
-/// Failures of one index before a Pod of it was made.
+/// The failure counts of an index at the time a Pod was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Failures {
     pub counted: i32,
@@ -33,19 +33,20 @@ pub struct Failures {
 }
 
 impl Failures {
-    pub fn of(pod: &Pod) -> Self {
+    /// Reads the Pod's annotations. Missing or invalid counts are zero.
+    pub fn from_pod(pod: &Pod) -> Self {
         let annotations = pod.metadata.annotations.as_ref();
         let number =
-            |name: &str| annotations.and_then(|all| all.get(name)).and_then(|text| text.parse().ok()).filter(|number| *number >= 0);
+            |name: &str| annotations.and_then(|annotations| annotations.get(name)).and_then(|text| text.parse().ok()).filter(|number| *number >= 0);
         let [counted, ignored, disruptions] =
             [FAILURE_COUNT, IGNORED_FAILURE_COUNT, DISRUPTION_COUNT].map(|name| number(name).unwrap_or(0));
         Failures { counted, ignored, disruptions }
     }
 
-    /// For the Pod that replaces this failed one.
-    pub fn after(spec: &JobSpec, pod: &Pod) -> Self {
-        let before = Failures::of(pod);
-        match failure_policy::verdict(spec, pod) {
+    /// Returns the counts for the replacement of this failed Pod.
+    pub fn for_replacement(spec: &JobSpec, pod: &Pod) -> Self {
+        let before = Failures::from_pod(pod);
+        match failure_policy::evaluate(spec, pod) {
             Verdict::Ignore => Failures {
                 ignored: before.ignored.saturating_add(1),
                 disruptions: before.disruptions.saturating_add(failure_policy::is_ignored_disruption(spec, pod).into()),
@@ -64,72 +65,75 @@ impl Failures {
     }
 }
 
-/// Whether this failed Pod was the last try of its index.
-pub fn gives_up(spec: &JobSpec, pod: &Pod) -> bool {
-    spec.backoff_limit_per_index.is_some_and(|limit| match failure_policy::verdict(spec, pod) {
-        Verdict::Count | Verdict::FailJob(_) => Failures::of(pod).counted >= limit,
+/// Returns whether this Pod's failure permanently fails its index.
+pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
+    spec.backoff_limit_per_index.is_some_and(|limit| match failure_policy::evaluate(spec, pod) {
+        Verdict::Count | Verdict::FailJob(_) => Failures::from_pod(pod).counted >= limit,
         Verdict::FailIndex => true,
         Verdict::Ignore => false,
     })
 }
 
-/// The failed Pods that keep their finalizer until a replacement carries their count, by index.
-pub fn waiting<'a>(progress: &Progress, uncounted: &[Member<'a>], active: &IndexSet) -> BTreeMap<i32, &'a Pod> {
-    let open = |index: &i32| progress.open(*index) && !active.contains(*index);
+/// Returns, by index, the failed Pods that keep their finalizer until a replacement inherits their
+/// counts.
+pub fn awaiting_replacement<'a>(progress: &Progress, uncounted: &[PodSummary<'a>], active: &IndexSet) -> BTreeMap<i32, &'a Pod> {
+    let needs_pod = |index: &i32| progress.is_unfinished(*index) && !active.contains(*index);
     let failed = uncounted.iter().filter(|member| member.failed);
     let mut ranked: Vec<(i32, u32, Timestamp, &'a str, &'a Pod)> = failed
         .filter_map(|member| {
-            let index = member.index.filter(open)?;
-            Some((index, Failures::of(member.pod).total(), pods::finish_time(member.pod), member.uid, member.pod))
+            let index = member.index.filter(needs_pod)?;
+            Some((index, Failures::from_pod(member.pod).total(), pods::finish_time(member.pod), member.uid, member.pod))
         })
         .collect();
     ranked.sort_unstable_by_key(|(index, failures, end, uid, _)| (*index, *failures, *end, *uid));
-    // Of each index the last one stays.
+    // The highest-ranked Pod of each index wins.
     ranked.into_iter().map(|(index, .., pod)| (index, pod)).collect()
 }
 
-/// The indexes whose next try is not due yet, and when the first of them is.
-pub fn resting(spec: &JobSpec, waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
+/// Returns the indexes that are in back-off, and the earliest retry time.
+pub fn indexes_in_backoff(spec: &JobSpec, waiting: &BTreeMap<i32, &Pod>, settings: &Settings, now: Timestamp) -> (Vec<i32>, Option<Timestamp>) {
     let due = |pod: &Pod| {
         if failure_policy::is_ignored_disruption(spec, pod) {
             return now;
         }
-        let delay = backoff::delay(Failures::of(pod).without_disruptions().saturating_add(1), settings);
-        // By the clock of its node. Where that is ahead by more than the delay, only the Pod's creation is known; where that is too,
-        // the clock here was set back.
-        let ended = [pods::finish_time(pod), pods::created(pod)].into_iter().find(|at| at.duration_since(now) <= delay);
-        ended.map_or(now, |ended| ended.saturating_add(delay).unwrap_or(Timestamp::MAX))
+        let delay = backoff::delay(Failures::from_pod(pod).without_disruptions().saturating_add(1), settings);
+        // The finish time comes from the node's clock. If it is ahead by more than the delay, use
+        // the creation time. If that is too, the local clock moved backwards.
+        let finished_at = [pods::finish_time(pod), pods::creation_time(pod)].into_iter().find(|at| at.duration_since(now) <= delay);
+        finished_at.map_or(now, |finished_at| finished_at.saturating_add(delay).unwrap_or(Timestamp::MAX))
     };
     let later: Vec<(i32, Timestamp)> = waiting.iter().map(|(index, pod)| (*index, due(pod))).filter(|(_, at)| *at > now).collect();
     let earliest = later.iter().map(|(_, at)| *at).min();
     (later.into_iter().map(|(index, _)| index).collect(), earliest)
 }
 
-/// What the Pods that are still there say of indexes that nobody waits to hand over: the Pod that had the count was taken away when the Job
-/// was suspended or scaled down, and the tries before do not start anew with that (4.9.2, 4.11). They do after the last one: an index
-/// that has failed or succeeded is open again only when it was cut off and added again (4.9.1).
-pub fn before(spec: &JobSpec, indexes: &[i32], mine: &[Member<'_>]) -> BTreeMap<i32, Failures> {
-    let asked = || mine.iter().filter_map(|member| Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member)));
-    let own_end = |member: &Member<'_>| member.state == State::Failed && !pods::deleting(member.pod);
-    // A Pod that is taken away may end well without completing its index.
-    let completes = |member: &Member<'_>| member.state == State::Succeeded && !pods::deleting(member.pod);
-    let mut last_tries: BTreeMap<i32, Timestamp> = BTreeMap::new();
-    for (index, member) in asked().filter(|(_, member)| completes(member) || (own_end(member) && gives_up(spec, member.pod))) {
-        let newest = last_tries.entry(index).or_insert(Timestamp::MIN);
-        *newest = pods::created(member.pod).max(*newest);
+/// Recovers the failure counts of the sorted `indexes` from the remaining Pods.
+///
+/// Suspending or scaling down deletes the Pod that carried the count, but must not reset the
+/// retries (4.9.2, 4.11). Counts do reset after a final attempt, since a finished index only runs
+/// again after being scaled away and added back (4.9.1).
+pub fn recover_failure_counts(spec: &JobSpec, indexes: &[i32], owned: &[PodSummary<'_>]) -> BTreeMap<i32, Failures> {
+    let candidates = || owned.iter().filter_map(|member| Some((member.index.filter(|index| indexes.binary_search(index).is_ok())?, member)));
+    let is_genuine_failure = |member: &PodSummary<'_>| member.state == State::Failed && !pods::is_deleting(member.pod);
+    // A deleted Pod may exit successfully without completing its index.
+    let completes = |member: &PodSummary<'_>| member.state == State::Succeeded && !pods::is_deleting(member.pod);
+    let mut final_attempts: BTreeMap<i32, Timestamp> = BTreeMap::new();
+    for (index, member) in candidates().filter(|(_, member)| completes(member) || (is_genuine_failure(member) && fails_index(spec, member.pod))) {
+        let newest = final_attempts.entry(index).or_insert(Timestamp::MIN);
+        *newest = pods::creation_time(member.pod).max(*newest);
     }
-    let mut known: BTreeMap<i32, Failures> = BTreeMap::new();
-    for (index, member) in asked().filter(|(index, member)| last_tries.get(index).is_none_or(|last| pods::created(member.pod) > *last)) {
-        let failures = if own_end(member) { Failures::after(spec, member.pod) } else { Failures::of(member.pod) };
-        let most = known.entry(index).or_default();
-        if failures.total() > most.total() {
-            *most = failures;
+    let mut counts: BTreeMap<i32, Failures> = BTreeMap::new();
+    for (index, member) in candidates().filter(|(index, member)| final_attempts.get(index).is_none_or(|last| pods::creation_time(member.pod) > *last)) {
+        let failures = if is_genuine_failure(member) { Failures::for_replacement(spec, member.pod) } else { Failures::from_pod(member.pod) };
+        let highest = counts.entry(index).or_default();
+        if failures.total() > highest.total() {
+            *highest = failures;
         }
     }
-    known
+    counts
 }
 
-/// Writes the count that a new Pod starts with.
+/// Stores the failure counts in a new Pod's annotations.
 pub fn annotate(pod: &mut Pod, failures: Failures) {
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(FAILURE_COUNT.into(), failures.counted.to_string());
@@ -160,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn when_an_index_is_given_up() {
-        // (limit, failures before, exit code, given up)
+    fn index_fails_at_limit_or_by_rule() {
+        // (limit, previous failures, exit code, index fails)
         let rows = [
             (None, "9", 1, false),
             (Some(0), "0", 1, true),
@@ -175,37 +179,37 @@ mod tests {
             (Some(1), "0", 9, false),
         ];
         for (limit, before, code, expected) in rows {
-            assert_eq!(gives_up(&spec(limit), &pod(before, "0", code)), expected, "{limit:?} {before} {code}");
+            assert_eq!(fails_index(&spec(limit), &pod(before, "0", code)), expected, "{limit:?} {before} {code}");
         }
     }
 
     #[test]
-    fn a_node_whose_clock_is_ahead_holds_no_index_back() {
+    fn node_clock_skew_does_not_delay_retry() {
         let at = |second: i64| Timestamp::from_second(second).unwrap();
-        let ended = |second: i64| -> Pod {
+        let finished_at = |second: i64| -> Pod {
             let state = json!({"terminated": {"exitCode": 1, "finishedAt": at(second).to_string()}});
             piecework_codec::from_value(json!({"metadata": {"creationTimestamp": at(100).to_string()}, "status": {"phase": "Failed",
                 "containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}}))
             .unwrap()
         };
         for (finished, due) in [(103, 113), (106, 116), (3700, 110)] {
-            let pod = ended(finished);
-            assert_eq!(resting(&spec(Some(1)), &[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
+            let pod = finished_at(finished);
+            assert_eq!(indexes_in_backoff(&spec(Some(1)), &[(0, &pod)].into(), &Settings::default(), at(104)), (vec![0], Some(at(due))), "{finished}");
         }
         assert_eq!(
-            resting(&spec(Some(1)), &[(0, &ended(103))].into(), &Settings::default(), at(0)),
+            indexes_in_backoff(&spec(Some(1)), &[(0, &finished_at(103))].into(), &Settings::default(), at(0)),
             (vec![], None),
-            "the clock here was set back"
+            "the local clock moved backwards"
         );
     }
 
     #[test]
-    fn counts_are_handed_over() {
+    fn replacement_inherits_counts() {
         // (failure count, ignored count, exit code) -> (failure count, ignored count) of the replacement
         let rows = [("0", "0", 1, "1", None), ("2", "1", 1, "3", Some("1")), ("2", "1", 7, "2", Some("2")), ("x", "-1", 7, "0", Some("1"))];
         for (counted, ignored, code, next, next_ignored) in rows {
             let mut replacement = Pod::default();
-            annotate(&mut replacement, Failures::after(&spec(Some(5)), &pod(counted, ignored, code)));
+            annotate(&mut replacement, Failures::for_replacement(&spec(Some(5)), &pod(counted, ignored, code)));
             let annotations = replacement.metadata.annotations.unwrap();
             assert_eq!(
                 (annotations[FAILURE_COUNT].as_str(), annotations.get(IGNORED_FAILURE_COUNT).map(String::as_str)),

@@ -1,51 +1,59 @@
-//! What one reconciliation of a Job wants done, as a value.
+//! The output of a Job reconciliation.
 //!
-//! In: what was decided. Out: stages in order, Events, and when to look again, for an applier. Never: an action that depends on a later
-//! stage.
-//!
-//! The applier stops at the first stage that fails, and the next reconciliation carries on. `CreatePods` must not depend on
-//! `RemoveFinalizers` or on a status after it: it is also applied when that is refused for good.
+//! Stages are applied in order. The applier stops at the first failure, and the next reconciliation
+//! resumes from there. `CreatePods` must not depend on `RemoveFinalizers` or a status write that
+//! follows it, because it still runs if that is permanently rejected.
 
 use super::memory::BackoffRecord;
 use crate::ownership::ObjectRef;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobStatus, core::v1::Pod};
 
-/// Stages in order, when to look again without an event, and what to tell.
+/// The actions computed by one reconciliation.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Plan {
     pub stages: Vec<Stage>,
-    /// Reconcile again at this time even if nothing happens. Not after `now`: at once, the plan was cut by a limit.
+    /// When to reconcile again. A time at or before `now` means that a batch limit was reached.
     pub requeue_at: Option<Timestamp>,
-    /// Told only when the stage they name was applied (None: at once), and after the Pods that the next stage creates.
+    /// Each Event is emitted once its stage has been applied, and after any Pods that the next
+    /// stage creates.
     pub events: Vec<Event>,
-    /// What keeps this Job from being handled at all.
+    /// Reasons why the Job cannot be reconciled at all.
     pub problems: Vec<Problem>,
 }
 
+/// One step of a [`Plan`].
 #[derive(Debug, Clone, PartialEq)]
 pub enum Stage {
-    /// One patch per Pod, conditional on its resourceVersion: drop the Job's owner reference and the tracking finalizer (spec/jobs.md 4.4).
+    /// Removes the Job's owner reference and the tracking finalizer from each Pod, conditional on
+    /// its resourceVersion (spec/jobs.md 4.4).
     ReleasePods(Vec<ObjectRef>),
-    /// One patch per Pod, conditional on its resourceVersion: add a controller reference and the tracking finalizer. Before the first one
-    /// the applier reads the Job afresh and stops unless it has the same UID and no deletionTimestamp.
+    /// Adds a controller reference and the tracking finalizer to each Pod, conditional on its
+    /// resourceVersion. The applier first fetches the Job and stops if it was recreated or is being
+    /// deleted.
     AdoptPods(Vec<ObjectRef>),
-    /// DELETE with a UID precondition; a missing Pod counts as done. With `uncounted` the tracking finalizer is patched away first, so the
-    /// Pod never counts as failed (4.8), and that patch is conditional on the resourceVersion, so that a Pod that has succeeded meanwhile
-    /// is not lost; without it, the finalizer stays until the Pod is counted. Tells SuccessfulDelete or FailedDelete per Pod.
+    /// Deletes Pods with a UID precondition, ignoring missing ones. Emits `SuccessfulDelete` or
+    /// `FailedDelete` for each.
+    ///
+    /// With `uncounted`, the tracking finalizer is removed first so that the Pod does not count as
+    /// failed (4.8). That patch is conditional on the resourceVersion, so a concurrent success is
+    /// not lost. Otherwise the finalizer stays until the Pod is counted.
     DeletePods { pods: Vec<ObjectRef>, uncounted: bool },
-    /// PUT of `/status` on the Job's resourceVersion (that of the snapshot, or of the write before in the same plan).
+    /// Updates `/status`, conditional on the resourceVersion of the cached Job or of the plan's
+    /// previous write.
     WriteStatus(Box<StatusWrite>),
-    /// Patches the tracking finalizer away (UID precondition); a missing Pod counts as done.
+    /// Removes the tracking finalizer with a UID precondition, ignoring missing Pods.
     RemoveFinalizers(Vec<ObjectRef>),
-    /// Creates in batches of 1, 2, 4, ...; no further batch after an error. Tells SuccessfulCreate or FailedCreate per Pod.
+    /// Creates Pods in batches of 1, 2, 4, ..., stopping after a batch with an error. Emits
+    /// `SuccessfulCreate` or `FailedCreate` for each.
     CreatePods(Vec<Pod>),
 }
 
+/// A planned status update.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StatusWrite {
     pub status: JobStatus,
-    /// Becomes the record in memory when the write succeeded (4.7.1).
+    /// Replaces the in-memory back-off record once the write succeeds (4.7.1).
     pub backoff: BackoffRecord,
     /// The write adds `Complete` or `Failed`.
     pub terminal: bool,
@@ -54,14 +62,14 @@ pub struct StatusWrite {
 /// An Event on the Job (5.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Index into `Plan::stages`.
+    /// Index into [`Plan::stages`], or `None` to emit the Event immediately.
     pub after_stage: Option<usize>,
     pub warning: bool,
     pub reason: String,
     pub message: String,
 }
 
-/// Something in the Job that this controller cannot do; the Job is left alone.
+/// An unsupported field that causes the Job to be skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub field: String,
@@ -69,13 +77,13 @@ pub struct Problem {
 }
 
 impl Plan {
-    /// Nothing to do and nothing to say.
+    /// Returns whether the plan has no stages, Events or problems.
     pub fn is_empty(&self) -> bool {
         self.stages.is_empty() && self.events.is_empty() && self.problems.is_empty()
     }
 
-    /// An Event that is told once everything planned so far was applied.
-    pub(super) fn tell(&mut self, warning: bool, reason: &str, message: &str) {
+    /// Adds an Event to emit after the stages planned so far.
+    pub(super) fn push_event(&mut self, warning: bool, reason: &str, message: &str) {
         let after_stage = self.stages.len().checked_sub(1);
         self.events.push(Event { after_stage, warning, reason: reason.into(), message: message.into() });
     }

@@ -1,7 +1,4 @@
-//! What a Pod says of itself that Jobs ask for: whether it is active, its restarts, when it ended (spec/jobs.md, words at the top, and
-//! 4.7.1).
-//!
-//! In: a Pod. Out: plain answers. Never: a decision about the Job.
+//! Pod accessors used by the Job controller (spec/jobs.md, terminology and 4.7.1).
 
 use crate::ownership::{self, TRACKING_FINALIZER};
 use jiff::{SignedDuration, Timestamp};
@@ -9,14 +6,16 @@ use k8s_openapi::{
     api::core::v1::{ContainerStatus, Pod},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
-pub use piecework_api::pod::{has_ended, is_ready, phase};
+pub use piecework_api::pod::{has_terminated, is_ready, phase};
 use piecework_api::{pod::condition, strategy::CONTROLLER_UID_LABELS};
 
-pub fn succeeded(pod: &Pod) -> bool {
+/// Returns whether the Pod's phase is `Succeeded`.
+pub fn has_succeeded(pod: &Pod) -> bool {
     phase(pod) == "Succeeded"
 }
 
-pub fn deleting(pod: &Pod) -> bool {
+/// Returns whether the Pod has a deletion timestamp.
+pub fn is_deleting(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
@@ -25,8 +24,9 @@ pub fn was_rejected(pod: &Pod) -> bool {
     pod.status.as_ref().and_then(|status| status.message.as_deref()).is_some_and(|message| message.starts_with("Pod was rejected"))
 }
 
-pub fn active(pod: &Pod) -> bool {
-    !deleting(pod) && !has_ended(pod)
+/// Returns whether the Pod is neither terminated nor being deleted.
+pub fn is_active(pod: &Pod) -> bool {
+    !is_deleting(pod) && !has_terminated(pod)
 }
 
 /// Status and transition time of the Ready condition.
@@ -42,14 +42,16 @@ fn statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     init.into_iter().flatten().chain(main.into_iter().flatten())
 }
 
-/// A success that its Job has counted, and whose labels nobody has changed: nothing that is decided about the Job depends on it any more.
-/// A large Job has many of them, and looking at each in every reconciliation would make a Pod the dearer the more there were before it.
-pub fn settled(pod: &Pod) -> bool {
+/// Returns whether the Pod is a counted success with unchanged controller labels.
+///
+/// Such Pods cannot affect the Job. Skipping them keeps the cost of a sync from growing with the
+/// number of completions.
+pub fn is_settled(pod: &Pod) -> bool {
     let labelled = |owner: &OwnerReference| {
         let labels = pod.metadata.labels.as_ref();
         labels.is_some_and(|labels| CONTROLLER_UID_LABELS.iter().all(|label| labels.get(*label) == Some(&owner.uid)))
     };
-    succeeded(pod)
+    has_succeeded(pod)
         && !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER)
         && ownership::controller(&pod.metadata).is_some_and(labelled)
 }
@@ -59,16 +61,16 @@ pub fn restarts(pod: &Pod) -> i64 {
     statuses(pod).map(|status| i64::from(status.restart_count)).sum()
 }
 
-/// When the Pod ended, by the best evidence there is (4.7.1).
+/// Returns the best available estimate of when the Pod finished (4.7.1).
 pub fn finish_time(pod: &Pod) -> Timestamp {
     let status = pod.status.as_ref();
     let main = status.and_then(|s| s.container_statuses.as_deref()).unwrap_or_default();
     // Sidecars end after the main containers; other init containers ended long before.
     let init = status.and_then(|s| s.init_container_statuses.as_deref()).unwrap_or_default();
     let containers = main.iter().chain(init.iter().filter(|status| is_sidecar(pod, &status.name)));
-    let ends: Option<Vec<Timestamp>> =
+    let finish_times: Option<Vec<Timestamp>> =
         containers.map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|time| time.0)).collect();
-    if let Some(latest) = ends.and_then(|ends| ends.into_iter().max()) {
+    if let Some(latest) = finish_times.and_then(|finish_times| finish_times.into_iter().max()) {
         return latest;
     }
     if let Some(("False", Some(at))) = ready_condition(pod) {
@@ -78,7 +80,7 @@ pub fn finish_time(pod: &Pod) -> Timestamp {
         let grace = SignedDuration::from_secs(pod.metadata.deletion_grace_period_seconds.unwrap_or(0));
         return at.0.saturating_sub(grace).unwrap_or(at.0);
     }
-    created(pod)
+    creation_time(pod)
 }
 
 fn is_sidecar(pod: &Pod, name: &str) -> bool {
@@ -86,7 +88,8 @@ fn is_sidecar(pod: &Pod, name: &str) -> bool {
     containers.iter().any(|container| container.name == name && piecework_api::pod::is_sidecar(container))
 }
 
-pub fn created(pod: &Pod) -> Timestamp {
+/// Returns the creation time, or the Unix epoch if it is unset.
+pub fn creation_time(pod: &Pod) -> Timestamp {
     pod.metadata.creation_timestamp.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0)
 }
 
@@ -97,14 +100,14 @@ mod tests {
     use serde_json::{Value, json};
 
     #[test]
-    fn a_pod_ends_with_its_last_container() {
-        let ended = |name: &str, at: u32| json!({"name": name, "state": {"terminated": {"exitCode": 1, "finishedAt": format!("2026-01-01T00:00:{at:02}Z")}}});
-        // (its containers, those that ran before, the second it ended in; 59: the Pod stopped to be ready)
+    fn finish_time_is_last_container_exit() {
+        let terminated = |name: &str, at: u32| json!({"name": name, "state": {"terminated": {"exitCode": 1, "finishedAt": format!("2026-01-01T00:00:{at:02}Z")}}});
+        // (containers, init containers, expected second). The Pod became unready at second 59.
         let rows = [
-            (json!([ended("main", 10)]), json!([ended("before", 20)]), 10),
-            (json!([ended("main", 10), ended("other", 12)]), json!([ended("sidecar", 11)]), 12),
-            (json!([ended("main", 10)]), json!([ended("sidecar", 30)]), 30),
-            (json!([ended("main", 10)]), json!([{"name": "sidecar", "state": {"running": {}}}]), 59),
+            (json!([terminated("main", 10)]), json!([terminated("before", 20)]), 10),
+            (json!([terminated("main", 10), terminated("other", 12)]), json!([terminated("sidecar", 11)]), 12),
+            (json!([terminated("main", 10)]), json!([terminated("sidecar", 30)]), 30),
+            (json!([terminated("main", 10)]), json!([{"name": "sidecar", "state": {"running": {}}}]), 59),
         ];
         for (main, init, second) in rows {
             let names = json!([{"name": "before"}, {"name": "sidecar", "restartPolicy": "Always"}]);

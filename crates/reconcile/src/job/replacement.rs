@@ -1,10 +1,9 @@
-//! Pod replacement policy: whether a terminating Pod already counts as failed and is replaced (spec/jobs.md 4.9.5).
-//!
-//! In: the Job's spec. Out: one answer. Never: looks at a Pod.
+//! The Pod replacement policy (spec/jobs.md 4.9.5).
 
 use k8s_openapi::api::batch::v1::JobSpec;
 
-/// Count and replace a Pod only once it is terminal. Otherwise a deletionTimestamp is enough.
+/// Returns whether Pods are counted and replaced only in a terminal phase, rather than as soon as
+/// they are being deleted.
 pub fn only_terminal(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }

@@ -1,7 +1,5 @@
-//! How many Pods the Job should have, which are too many, how many are missing (spec/jobs.md 4.8).
-//!
-//! In: the Job, its active Pods, totals, the back-off record or the failed Pods of each index. Out: Pods to delete uncounted or what to
-//! create. Never: both in one sync.
+//! Decides which Pods to create or delete to reach a Job's desired parallelism (spec/jobs.md 4.8).
+//! One sync never does both.
 
 use super::{
     backoff,
@@ -9,146 +7,155 @@ use super::{
     indexed::{self, Progress},
     memory::{BackoffRecord, Settings},
     per_index,
-    pod_summary::Member,
+    pod_summary::PodSummary,
     pods, replacement, suspend,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use std::collections::BTreeMap;
 
-/// Most Pods created or deleted in one sync (spec/jobs.md appendix B).
-pub const PODS_PER_SYNC: usize = 500;
-/// Most bytes of templates, as JSON, in the Pods that one sync creates; one Pod at least. A Plan holds them all, decoded: 500 Pods of a
-/// thousand volumes would take 1.6 GB before the API server could refuse the first.
-pub const TEMPLATE_BYTES_PER_SYNC: usize = 256 << 10;
+/// Maximum Pods created or deleted in one sync (spec/jobs.md appendix B).
+pub const MAX_PODS_PER_SYNC: usize = 500;
+/// Maximum total JSON size of the Pod templates in one sync. One Pod is always allowed.
+///
+/// A plan holds every Pod decoded, so 500 Pods with 1000 volumes each would use 1.6 GB before the
+/// API server could reject the first.
+pub const MAX_TEMPLATE_BYTES_PER_SYNC: usize = 256 << 10;
 
+/// The Pods to create or delete.
 #[derive(Debug, Default)]
 pub struct Changes<'a> {
-    pub delete: Vec<Member<'a>>,
+    pub delete: Vec<PodSummary<'a>>,
     pub create: Creations,
-    /// Creation waits for the back-off delay, or for room, until then.
+    /// Creation is blocked by back-off or quota until this time.
     pub delayed_until: Option<Timestamp>,
-    /// A limit cut this sync: go on at once.
-    pub cut: bool,
+    /// A batch limit was reached, so the Job should be requeued immediately.
+    pub truncated: bool,
 }
 
-/// The Pods that are missing.
+/// The Pods to create.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Creations {
-    /// That many, all alike.
-    Alike(usize),
+    /// This many identical Pods.
+    Identical(usize),
     /// One for each of these indexes.
     Indexes(Vec<i32>),
 }
 
 impl Default for Creations {
     fn default() -> Self {
-        Creations::Alike(0)
+        Creations::Identical(0)
     }
 }
 
-/// The indexes of an Indexed Job and who works on them.
+/// The index state of an Indexed Job.
 pub struct Indexes<'a> {
-    /// With what this sync's Pods add.
+    /// Includes the Pods first seen in this sync.
     pub progress: &'a Progress,
-    /// Those that have an active Pod.
+    /// Indexes with an active Pod.
     pub active: &'a IndexSet,
-    /// The failed Pods whose counts their replacements take over; None without `backoffLimitPerIndex`.
+    /// Failed Pods awaiting a replacement, or `None` without `backoffLimitPerIndex`.
     pub waiting: Option<&'a BTreeMap<i32, &'a Pod>>,
 }
 
-pub struct Situation<'a> {
+/// The inputs to a scaling decision.
+pub struct ScalingInput<'a> {
     pub spec: &'a JobSpec,
-    pub active: &'a [Member<'a>],
-    pub terminating: &'a [Member<'a>],
+    pub active: &'a [PodSummary<'a>],
+    pub terminating: &'a [PodSummary<'a>],
     pub succeeded: i64,
     pub indexes: Option<Indexes<'a>>,
     pub backoff: &'a BackoffRecord,
     pub settings: &'a Settings,
-    /// See `Known`.
-    pub no_room_until: Option<Timestamp>,
+    /// See `TrackedState::quota_blocked_until`.
+    pub quota_blocked_until: Option<Timestamp>,
     pub now: Timestamp,
 }
 
-pub fn manage<'a>(situation: &Situation<'a>) -> Changes<'a> {
-    let active = situation.active.len();
-    if suspend::suspended(situation.spec) {
-        return delete(situation.active, None, active);
+/// Computes the Pods to create or delete in this sync.
+pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> Changes<'a> {
+    let active = input.active.len();
+    if suspend::is_suspended(input.spec) {
+        return select_deletions(input.active, None, active);
     }
-    let want = wanted(situation.spec, active, situation.succeeded);
-    // Fewer open indexes than Pods: some have a bad one, share one, or work on one that is completed or given up. Such a Pod can add
-    // nothing, and would keep the place of one that can.
-    let surplus = situation.indexes.as_ref().filter(|indexes| indexes.progress.open_among(indexes.active) < active as i64);
-    if active > want || surplus.is_some() {
-        return delete(situation.active, surplus.map(|indexes| indexes.progress), active.saturating_sub(want));
+    let desired = desired_pods(input.spec, active, input.succeeded);
+    // With fewer unfinished indexes than Pods, some Pod has an invalid, duplicate or finished index
+    // and wastes a slot.
+    let surplus = input.indexes.as_ref().filter(|indexes| indexes.progress.count_unfinished(indexes.active) < active as i64);
+    if active > desired || surplus.is_some() {
+        return select_deletions(input.active, surplus.map(|indexes| indexes.progress), active.saturating_sub(desired));
     }
-    // With the replacement policy `Failed` Pods on their way out hold their places.
-    let ending = if replacement::only_terminal(situation.spec) { situation.terminating } else { &[] };
-    let missing = want.saturating_sub(active + ending.len());
+    // With the `Failed` replacement policy, terminating Pods still occupy a slot.
+    let terminating = if replacement::only_terminal(input.spec) { input.terminating } else { &[] };
+    let missing = desired.saturating_sub(active + terminating.len());
     if missing == 0 {
         return Changes::default();
     }
-    let no_room_until = situation.no_room_until.filter(|until| *until > situation.now);
-    if no_room_until.is_some() {
-        return Changes { delayed_until: no_room_until, ..Changes::default() };
+    let quota_blocked_until = input.quota_blocked_until.filter(|until| *until > input.now);
+    if quota_blocked_until.is_some() {
+        return Changes { delayed_until: quota_blocked_until, ..Changes::default() };
     }
-    let now = at_once(situation.spec, missing);
-    let waiting = situation.indexes.as_ref().and_then(|indexes| indexes.waiting);
+    let batch = batch_size(input.spec, missing);
+    let waiting = input.indexes.as_ref().and_then(|indexes| indexes.waiting);
     if waiting.is_none()
-        && let Some(until) = backoff::waits_until(situation.backoff, situation.settings, situation.now)
+        && let Some(until) = backoff::retry_at(input.backoff, input.settings, input.now)
     {
         return Changes { delayed_until: Some(until), ..Changes::default() };
     }
-    let Some(indexes) = situation.indexes.as_ref() else {
-        return Changes { create: Creations::Alike(now), cut: missing > now, ..Changes::default() };
+    let Some(indexes) = input.indexes.as_ref() else {
+        return Changes { create: Creations::Identical(batch), truncated: missing > batch, ..Changes::default() };
     };
-    // An index that waits for its next try leaves its place to others: the delays are its own (4.9.2).
-    let (resting, delayed_until) =
-        waiting.map(|waiting| per_index::resting(situation.spec, waiting, situation.settings, situation.now)).unwrap_or_default();
-    let busy = indexes.active.with(ending.iter().filter_map(|member| member.index).chain(resting));
-    let create = indexes.progress.pending(&busy, now);
-    let cut = missing > now && create.len() == now;
-    Changes { cut, create: Creations::Indexes(create), delayed_until, ..Changes::default() }
+    // Back-off is per index, so other indexes can use the slot meanwhile (4.9.2).
+    let (backing_off, delayed_until) =
+        waiting.map(|waiting| per_index::indexes_in_backoff(input.spec, waiting, input.settings, input.now)).unwrap_or_default();
+    let busy = indexes.active.with(terminating.iter().filter_map(|member| member.index).chain(backing_off));
+    let create = indexes.progress.pending(&busy, batch);
+    let truncated = missing > batch && create.len() == batch;
+    Changes { truncated, create: Creations::Indexes(create), delayed_until, ..Changes::default() }
 }
 
-/// How many of the missing Pods one sync creates.
-fn at_once(spec: &JobSpec, missing: usize) -> usize {
+/// Returns how many of the missing Pods to create in this sync.
+fn batch_size(spec: &JobSpec, missing: usize) -> usize {
     if missing <= 1 {
         return missing;
     }
     let bytes = piecework_codec::Codec::to_json(&spec.template).map_or(1, |json| json.len());
-    missing.min((TEMPLATE_BYTES_PER_SYNC / bytes).clamp(1, PODS_PER_SYNC))
+    missing.min((MAX_TEMPLATE_BYTES_PER_SYNC / bytes).clamp(1, MAX_PODS_PER_SYNC))
 }
 
-fn wanted(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
+fn desired_pods(spec: &JobSpec, active: usize, succeeded: i64) -> usize {
     let parallelism = i64::from(spec.parallelism.unwrap_or(1)).max(0);
-    let want = match spec.completions {
-        // Work queue: after the first success nothing is started, and nothing running is disturbed.
+    let desired = match spec.completions {
+        // A work queue neither creates nor deletes Pods after its first success.
         None if succeeded > 0 => return active,
         None => parallelism,
         Some(completions) => (i64::from(completions) - succeeded).clamp(0, parallelism),
     };
-    usize::try_from(want).unwrap_or(0)
+    usize::try_from(desired).unwrap_or(0)
 }
 
-/// `count` Pods in removal order; with `surplus` all whose index is bad, taken or not open, and others only as far as those do not suffice.
-fn delete<'a>(active: &[Member<'a>], surplus: Option<&Progress>, count: usize) -> Changes<'a> {
+/// Selects all Pods with a surplus index if `surplus` is set, then others in removal order until
+/// there are `count`.
+fn select_deletions<'a>(active: &[PodSummary<'a>], surplus: Option<&Progress>, count: usize) -> Changes<'a> {
     let mut order = active.to_vec();
     order.sort_by_cached_key(removal_rank);
-    let (mut go, stay) = match surplus {
-        Some(progress) => indexed::surplus(order, progress),
+    let (mut victims, kept) = match surplus {
+        Some(progress) => indexed::partition_surplus(order, progress),
         None => (Vec::new(), order),
     };
-    let more = count.saturating_sub(go.len());
-    go.extend(stay.into_iter().take(more));
-    let cut = go.len() > PODS_PER_SYNC;
-    go.truncate(PODS_PER_SYNC);
-    Changes { cut, delete: go, ..Changes::default() }
+    let additional = count.saturating_sub(victims.len());
+    victims.extend(kept.into_iter().take(additional));
+    let truncated = victims.len() > MAX_PODS_PER_SYNC;
+    victims.truncate(MAX_PODS_PER_SYNC);
+    Changes { truncated, delete: victims, ..Changes::default() }
 }
 
-/// The smallest goes first: untracked (its removal was cut off before the DELETE, and nobody would count it), unassigned, Pending, not
-/// Ready, Ready for a shorter time, more restarts, newer; the UID breaks ties.
-fn removal_rank<'a>(member: &Member<'a>) -> impl Ord + use<'a> {
+/// Returns a key that sorts Pods for deletion.
+///
+/// Untracked Pods come first, since their deletion was interrupted and they would never be counted.
+/// Then come unassigned, Pending, unready, recently ready, often restarted and newer Pods. The UID
+/// breaks ties.
+fn removal_rank<'a>(member: &PodSummary<'a>) -> impl Ord + use<'a> {
     let pod = member.pod;
     let assigned = pod.spec.as_ref().is_some_and(|spec| spec.node_name.as_deref().is_some_and(|node| !node.is_empty()));
     let phase = match pods::phase(pod) {
@@ -159,13 +166,13 @@ fn removal_rank<'a>(member: &Member<'a>) -> impl Ord + use<'a> {
     let ready_since = pods::ready_condition(pod).filter(|(status, _)| *status == "True").map(|(_, since)| since);
     let newest_first = std::cmp::Reverse;
     (
-        member.tracked(),
+        member.is_tracked(),
         assigned,
         phase,
         ready_since.is_some(),
         newest_first(ready_since.flatten()),
         std::cmp::Reverse(pods::restarts(pod)),
-        std::cmp::Reverse(pods::created(pod)),
+        std::cmp::Reverse(pods::creation_time(pod)),
         member.uid,
     )
 }
@@ -173,12 +180,12 @@ fn removal_rank<'a>(member: &Member<'a>) -> impl Ord + use<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{job::memory::Known, ownership::TRACKING_FINALIZER};
+    use crate::{job::memory::TrackedState, ownership::TRACKING_FINALIZER};
     use k8s_openapi::api::core::v1::PodStatus;
 
     #[test]
-    fn wanted_pods() {
-        // (completions, parallelism, active, succeeded, want)
+    fn computes_desired_pods() {
+        // (completions, parallelism, active, succeeded, desired)
         let rows = [
             (Some(7), 3, 0, 0, 3),
             (Some(7), 3, 2, 5, 2),
@@ -190,9 +197,9 @@ mod tests {
             (None, 4, 3, 1, 3),
             (None, 0, 3, 0, 0),
         ];
-        for (completions, parallelism, active, succeeded, want) in rows {
+        for (completions, parallelism, active, succeeded, desired) in rows {
             let spec = JobSpec { completions, parallelism: Some(parallelism), ..JobSpec::default() };
-            assert_eq!(wanted(&spec, active, succeeded), want, "{completions:?} {parallelism} {active} {succeeded}");
+            assert_eq!(desired_pods(&spec, active, succeeded), desired, "{completions:?} {parallelism} {active} {succeeded}");
         }
     }
 
@@ -215,9 +222,9 @@ mod tests {
             pod("unbound", "", "Pending", 0),
             pod("half removed", "n", "Running", 0),
         ];
-        let (spec, known) = (JobSpec::default(), Known::default());
-        let members: Vec<Member<'_>> = pods.iter().map(|pod| Member::of(pod, false, &spec, &known)).collect();
-        let order: Vec<&str> = delete(&members, None, 5).delete.iter().map(|member| member.uid).collect();
+        let (spec, state) = (JobSpec::default(), TrackedState::default());
+        let members: Vec<PodSummary<'_>> = pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
+        let order: Vec<&str> = select_deletions(&members, None, 5).delete.iter().map(|member| member.uid).collect();
         assert_eq!(order, ["half removed", "unbound", "pending", "new", "old"]);
     }
 }

@@ -1,16 +1,14 @@
-//! The status of a Job as it is compared and written (spec/jobs.md 3.1, 4.10).
-//!
-//! In: the stored status, the next one. Out: status writes in a plan. Never: a write that would change nothing.
+//! Normalizes and compares Job statuses to avoid no-op writes (spec/jobs.md 3.1, 4.10).
 
 use super::{memory::BackoffRecord, plan::Plan};
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 
-/// What will be stored once the stages planned so far are applied.
-pub struct Written(pub JobStatus);
+/// The stored status after the stages planned so far.
+pub struct PlannedStatus(pub JobStatus);
 
-impl Written {
-    /// Plans a write of `status` unless it is there already.
-    pub fn change(&mut self, plan: &mut Plan, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
+impl PlannedStatus {
+    /// Plans a write if `status` differs from the planned status.
+    pub fn write_if_changed(&mut self, plan: &mut Plan, status: &JobStatus, backoff: &BackoffRecord, terminal: bool) {
         if self.0 != *status {
             self.0 = status.clone();
             plan.write(status, backoff, terminal);
@@ -18,18 +16,19 @@ impl Written {
     }
 }
 
-/// The status without what the next sync would find again: the numbers that follow from the Pods alone, and when the Job began.
-pub fn counted(status: &JobStatus) -> JobStatus {
+/// Returns the status without the fields that a later sync can recompute: live Pod counts and the
+/// start time.
+pub fn without_derived_fields(status: &JobStatus) -> JobStatus {
     let uncounted = status.uncounted_terminated_pods.clone().filter(|lists| *lists != UncountedTerminatedPods::default());
     JobStatus { active: None, ready: None, terminating: None, start_time: None, uncounted_terminated_pods: uncounted, ..status.clone() }
 }
 
-/// Zero counters and empty lists in the one form that is compared and written.
-pub fn normal(mut status: JobStatus) -> JobStatus {
-    let zero = |value: &mut Option<i32>| *value = value.filter(|value| *value != 0);
-    zero(&mut status.active);
-    zero(&mut status.succeeded);
-    zero(&mut status.failed);
+/// Converts zero counters and empty lists to `None`.
+pub fn normalize(mut status: JobStatus) -> JobStatus {
+    let clear_zero = |value: &mut Option<i32>| *value = value.filter(|value| *value != 0);
+    clear_zero(&mut status.active);
+    clear_zero(&mut status.succeeded);
+    clear_zero(&mut status.failed);
     if let Some(lists) = status.uncounted_terminated_pods.as_mut() {
         lists.succeeded = lists.succeeded.take().filter(|list| !list.is_empty());
         lists.failed = lists.failed.take().filter(|list| !list.is_empty());

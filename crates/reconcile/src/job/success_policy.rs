@@ -1,24 +1,22 @@
-//! Success policy: an Indexed Job that may end before all its indexes are completed (spec/jobs.md 4.9.4).
-//!
-//! In: the spec and the completed indexes. Out: the number of the first rule that matches. Never: ends the Job itself (that is `outcome`).
+//! Evaluates the success policy, which lets an Indexed Job complete early (spec/jobs.md 4.9.4).
 
 use super::{index_set::IndexSet, indexed::Progress};
 use k8s_openapi::api::batch::v1::{JobSpec, SuccessPolicyRule};
 
-/// Index of the first rule that is met; None while no index is completed.
-pub fn matched(spec: &JobSpec, progress: &Progress) -> Option<usize> {
+/// Returns the index of the first satisfied rule. No rule matches until an index has completed.
+pub fn find_matching_rule(spec: &JobSpec, progress: &Progress) -> Option<usize> {
     let rules = &spec.success_policy.as_ref()?.rules;
-    (!progress.completed.is_empty()).then(|| rules.iter().position(|rule| met(rule, progress)))?
+    (!progress.completed.is_empty()).then(|| rules.iter().position(|rule| is_satisfied(rule, progress)))?
 }
 
-fn met(rule: &SuccessPolicyRule, progress: &Progress) -> bool {
+fn is_satisfied(rule: &SuccessPolicyRule, progress: &Progress) -> bool {
     let count = rule.succeeded_count.map(i64::from);
     match (&rule.succeeded_indexes, count) {
         (Some(text), count) => {
             let listed = IndexSet::parse(text, progress.limit);
-            let wanted = count.map_or(listed.len(), |count| count.min(listed.len()));
+            let required = count.map_or(listed.len(), |count| count.min(listed.len()));
             // A rule that names no index is never met.
-            !listed.is_empty() && progress.completed.common(&listed) >= wanted
+            !listed.is_empty() && progress.completed.intersection_len(&listed) >= required
         }
         (None, Some(count)) => progress.completed.len() >= count,
         (None, None) => false,
@@ -32,7 +30,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_first_rule_that_is_met() {
+    fn finds_first_satisfied_rule() {
         let by_index = json!({"succeededIndexes": "2-4"});
         let two_of = json!({"succeededIndexes": "2-4", "succeededCount": 2});
         let any_three = json!({"succeededCount": 3});
@@ -56,9 +54,9 @@ mod tests {
                 piecework_codec::from_value(json!({"completionMode": "Indexed", "completions": 6, "successPolicy": {"rules": rules},
                 "template": {}}))
                 .unwrap();
-            let mut progress = Progress::stored(&spec, &Default::default()).unwrap();
+            let mut progress = Progress::from_status(&spec, &Default::default()).unwrap();
             progress.completed = IndexSet::parse(completed, 6);
-            assert_eq!(matched(&spec, &progress), expected, "{rules} {completed}");
+            assert_eq!(find_matching_rule(&spec, &progress), expected, "{rules} {completed}");
         }
     }
 }

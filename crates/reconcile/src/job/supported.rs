@@ -1,10 +1,10 @@
-//! Fields of a Job that this controller does not know: a Job with one of them is left alone and says why.
-//!
-//! In: the spec. Out: a problem per field. Never: ignores a field silently.
+//! Detects unsupported Job fields, so that the Job is skipped and reported instead of silently
+//! misbehaving.
 
 use super::plan::Problem;
 use k8s_openapi::api::batch::v1::JobSpec;
 
+/// Returns one problem for each unsupported field that is set.
 pub fn problems(spec: &JobSpec) -> Vec<Problem> {
     let mut fields = Vec::new();
     if spec.scheduling.is_some() {

@@ -1,18 +1,18 @@
-//! One sync of a Job whose Pods are known: decide, then stop its Pods or see that it has the right ones, count what has ended, write the
-//! status.
+//! Plans one sync after Pods have been claimed: decide the outcome, stop or scale Pods, count
+//! finished ones and write the status.
 //!
-//! In: the Job, its Pods, what is known in memory, the time, a plan that begins with what claiming Pods took. Out: the whole plan. Never: a
-//! count that a status write before it does not hold; a Pod created before a failure is noted.
+//! A Pod is always recorded in the status before it is counted, and a failure before its
+//! replacement is created.
 
 use super::{
-    Known, Plan, Stage, backoff, coalescing, count,
+    TrackedState, Plan, Stage, backoff, coalescing, count,
     count::Tally,
     creation,
     outcome::{self, Outcome},
-    pod_summary::{self, Member, State},
+    pod_summary::{self, PodSummary, State},
     scaling,
-    snapshot::Seen,
-    status::{self, Written},
+    snapshot::Snapshot,
+    status::{self, PlannedStatus},
     suspend,
 };
 use crate::ownership;
@@ -27,243 +27,248 @@ use k8s_openapi::{
 use piecework_api::time::whole_seconds;
 use std::collections::BTreeSet;
 
-pub(super) struct Sync<'a> {
+pub(super) struct JobSync<'a> {
     job: &'a Job,
     pub spec: &'a JobSpec,
-    pub known: &'a Known,
+    pub state: &'a TrackedState,
     pub now: Timestamp,
-    pub mine: &'a [Member<'a>],
+    pub owned: &'a [PodSummary<'a>],
     deleting: bool,
-    /// As they will be when the plan was applied so far.
-    live: Live,
+    /// Pod counts after the stages planned so far.
+    live: LiveCounts,
     pub tally: Tally,
-    /// What the status is to be.
+    /// The desired status.
     pub status: JobStatus,
-    /// What the plan writes so far.
-    written: Written,
-    /// That has the ends of Pods which are counted next: nothing of the counters can get lost any more.
-    noted: bool,
+    planned_status: PlannedStatus,
+    /// Whether a planned write already records the finished Pods, so a crash cannot lose their
+    /// counts.
+    recorded: bool,
     plan: Plan,
 }
 
-/// The numbers of `status` that follow from the Pods alone.
+/// The status counts that are derived from the current Pods.
 #[derive(Debug, Clone, Copy)]
-struct Live {
+struct LiveCounts {
     active: usize,
     ready: usize,
     terminating: usize,
 }
 
-/// What becomes of the Job in this sync.
+/// The decision made in this sync.
 #[derive(Default)]
-struct Course {
-    /// None: it goes on.
+struct Decision {
+    /// `None` if the Job keeps running.
     outcome: Option<Outcome>,
     creations: Vec<Pod>,
-    /// UIDs of the surplus: deleted, and never counted.
-    unlinked: BTreeSet<String>,
-    told: Option<(&'static str, &'static str)>,
+    /// UIDs of surplus Pods that are deleted without being counted.
+    surplus_uids: BTreeSet<String>,
+    /// The reason and message of a suspend or resume Event.
+    event: Option<(&'static str, &'static str)>,
 }
 
-impl<'a> Sync<'a> {
-    pub fn new(job: &'a Job, spec: &'a JobSpec, mine: &'a [Member<'a>], known: &'a Known, now: Timestamp, plan: Plan) -> Self {
-        let stored = status::normal(job.status.clone().unwrap_or_default());
+impl<'a> JobSync<'a> {
+    pub fn new(job: &'a Job, spec: &'a JobSpec, owned: &'a [PodSummary<'a>], state: &'a TrackedState, now: Timestamp, plan: Plan) -> Self {
+        let stored = status::normalize(job.status.clone().unwrap_or_default());
         let mut status = stored.clone();
-        if status.start_time.is_none() && !suspend::suspended(spec) {
-            status.start_time = Some(Time(whole_seconds(known.untold_since.map_or(now, |since| since.min(now)))));
+        if status.start_time.is_none() && !suspend::is_suspended(spec) {
+            status.start_time = Some(Time(whole_seconds(state.status_deferred_since.map_or(now, |since| since.min(now)))));
         }
-        let count = |state| mine.iter().filter(|member| member.state == state).count();
-        Sync {
+        let count = |pod_state| owned.iter().filter(|member| member.state == pod_state).count();
+        JobSync {
             job,
             spec,
-            known,
+            state,
             now,
-            mine,
+            owned,
             deleting: job.metadata.deletion_timestamp.is_some(),
-            live: Live {
+            live: LiveCounts {
                 active: count(State::Active),
-                ready: mine.iter().filter(|member| member.ready).count(),
+                ready: owned.iter().filter(|member| member.ready).count(),
                 terminating: count(State::Terminating),
             },
-            tally: Tally::of(spec, &status),
+            tally: Tally::from_status(spec, &status),
             status,
-            written: Written(stored),
-            noted: false,
+            planned_status: PlannedStatus(stored),
+            recorded: false,
             plan,
         }
     }
 
     pub fn run(mut self) -> Plan {
-        let seen = Seen::of(&self);
-        let decided = outcome::decide(self.spec, &self.status, self.mine, seen.failed, seen.progress.as_ref(), self.now);
-        let course = match decided {
-            Some(outcome) => self.end(&seen, outcome),
-            None => self.go_on(&seen),
+        let snapshot = Snapshot::new(&self);
+        let decided = outcome::decide(self.spec, &self.status, self.owned, snapshot.failed, snapshot.progress.as_ref(), self.now);
+        let decision = match decided {
+            Some(outcome) => self.stop_pods(&snapshot, outcome),
+            None => self.continue_job(&snapshot),
         };
-        if let Some(until) = self.status_waits_until(&seen, &course) {
+        if let Some(until) = self.status_deferred_until(&snapshot, &decision) {
             self.plan.requeue(until);
-            self.plan.stages.extend((!course.creations.is_empty()).then_some(Stage::CreatePods(course.creations)));
+            self.plan.stages.extend((!decision.creations.is_empty()).then_some(Stage::CreatePods(decision.creations)));
             return self.plan;
         }
-        let all_counted = self.count(&seen, &course);
-        self.write(&seen, course, all_counted);
+        let all_counted = self.count(&snapshot, &decision);
+        self.write(&snapshot, decision, all_counted);
         self.plan
     }
 
-    /// Only where the sync does nothing but create Pods.
-    fn status_waits_until(&self, seen: &Seen<'a>, course: &Course) -> Option<Timestamp> {
-        if course.outcome.is_some() || course.told.is_some() || self.deleting || !self.plan.stages.is_empty() {
+    /// A status write can only be deferred if the sync does nothing but create Pods.
+    fn status_deferred_until(&self, snapshot: &Snapshot<'a>, decision: &Decision) -> Option<Timestamp> {
+        if decision.outcome.is_some() || decision.event.is_some() || self.deleting || !self.plan.stages.is_empty() {
             None
-        } else if self.written.0 == JobStatus::default() {
-            coalescing::begins_at(self.mine, !course.creations.is_empty(), self.known, self.now)
+        } else if self.planned_status.0 == JobStatus::default() {
+            coalescing::defer_first_status_until(self.owned, !decision.creations.is_empty(), self.state, self.now)
         } else {
-            coalescing::counts_at(seen, &self.status, self.known, self.now).filter(|_| self.status == self.written.0)
+            coalescing::defer_counting_until(snapshot, &self.status, self.state, self.now).filter(|_| self.status == self.planned_status.0)
         }
     }
 
-    /// The Job's end is decided: its Pods are stopped.
-    fn end(&mut self, seen: &Seen<'a>, outcome: Outcome) -> Course {
-        if !seen.active.is_empty() {
-            // First of all: a later sync that sees its Pods stopping would take them for failures of their own, and decide differently.
-            let mut decided = self.written.0.clone();
-            // Without indexes that a smaller `completions` has cut off.
-            self.tally.write(&mut decided);
-            outcome.announce(&mut decided, self.now);
-            if let Some(progress) = &seen.progress {
-                progress.write_failed(&mut decided);
+    /// Records the outcome and deletes the active Pods.
+    fn stop_pods(&mut self, snapshot: &Snapshot<'a>, outcome: Outcome) -> Decision {
+        if !snapshot.active.is_empty() {
+            // Store the outcome first. Otherwise a later sync could mistake the terminating Pods
+            // for failures and decide differently.
+            let mut interim_status = self.planned_status.0.clone();
+            // Drop indexes beyond a reduced `completions`.
+            self.tally.write(&mut interim_status);
+            outcome.set_interim_condition(&mut interim_status, self.now);
+            if let Some(progress) = &snapshot.progress {
+                progress.write_failed(&mut interim_status);
             }
-            self.written.change(&mut self.plan, &decided, &self.known.backoff, false);
+            self.planned_status.write_if_changed(&mut self.plan, &interim_status, &self.state.backoff, false);
         }
-        self.delete(&pod_summary::in_order(seen.active.iter().copied()), false);
-        Course { outcome: Some(outcome), ..Course::default() }
+        self.delete(&pod_summary::sorted(snapshot.active.iter().copied()), false);
+        Decision { outcome: Some(outcome), ..Decision::default() }
     }
 
-    /// Nothing ends the Job early: it gets the Pods that it lacks and loses those that are too many, unless it has all its completions.
-    fn go_on(&mut self, seen: &Seen<'a>) -> Course {
+    /// Scales a Job that has no outcome yet, and completes it if enough Pods have succeeded.
+    fn continue_job(&mut self, snapshot: &Snapshot<'a>) -> Decision {
         let deadline = outcome::deadline(self.spec, &self.status);
-        let mut course = if self.deleting { Course::default() } else { self.scale(seen) };
+        let mut decision = if self.deleting { Decision::default() } else { self.scale(snapshot) };
         let done = match self.spec.completions {
-            None => seen.succeeded > 0 && self.live.active == 0,
-            Some(completions) => seen.succeeded >= i64::from(completions) && self.live.active == 0,
+            None => snapshot.succeeded > 0 && self.live.active == 0,
+            Some(completions) => snapshot.succeeded >= i64::from(completions) && self.live.active == 0,
         };
         // A work queue that is paused or still has Pods to create is not done; creations are empty after a success.
-        if done && course.creations.is_empty() {
-            course.outcome = Some(Outcome::completions_reached());
-            return course;
+        if done && decision.creations.is_empty() {
+            decision.outcome = Some(Outcome::completions_reached());
+            return decision;
         }
         if !self.deleting {
-            course.told = suspend::update(self.spec, &mut self.status, self.now);
+            decision.event = suspend::update(self.spec, &mut self.status, self.now);
         }
         if let Some(deadline) = deadline {
             self.plan.requeue(deadline);
         }
-        course
+        decision
     }
 
-    /// The right number of Pods.
-    fn scale(&mut self, seen: &Seen<'a>) -> Course {
-        let settings = backoff::settings_of(self.job, &self.known.settings);
-        let changes = scaling::manage(&scaling::Situation {
+    fn scale(&mut self, snapshot: &Snapshot<'a>) -> Decision {
+        let settings = backoff::settings_for_job(self.job, &self.state.settings);
+        let changes = scaling::plan_changes(&scaling::ScalingInput {
             spec: self.spec,
-            active: &seen.active,
-            terminating: &seen.terminating,
-            succeeded: seen.succeeded,
-            indexes: seen.progress.as_ref().map(|progress| scaling::Indexes {
+            active: &snapshot.active,
+            terminating: &snapshot.terminating,
+            succeeded: snapshot.succeeded,
+            indexes: snapshot.progress.as_ref().map(|progress| scaling::Indexes {
                 progress,
-                active: &seen.active_indexes,
-                waiting: seen.waiting.as_ref(),
+                active: &snapshot.active_indexes,
+                waiting: snapshot.waiting.as_ref(),
             }),
-            backoff: &seen.backoff,
+            backoff: &snapshot.backoff,
             settings: &settings,
-            no_room_until: self.known.no_room_until,
+            quota_blocked_until: self.state.quota_blocked_until,
             now: self.now,
         });
-        // A Pod that this sync adopts has another version by then; its change wakes the Job again.
+        // Adoption changes a Pod's resourceVersion, so leave deletions to the sync that it
+        // triggers.
         let adopts = self.plan.stages.iter().any(|stage| matches!(stage, Stage::AdoptPods(_)));
         let surplus = if adopts { Vec::new() } else { changes.delete };
         self.delete(&surplus, true);
         if let Some(until) = changes.delayed_until {
             self.plan.requeue(until);
         }
-        if changes.cut {
+        if changes.truncated {
             self.plan.requeue(self.now);
         }
-        Course {
-            creations: creation::pods(self.job, &changes.create, seen.waiting.as_ref(), self.mine),
-            unlinked: surplus.iter().map(|member| member.uid.to_owned()).collect(),
-            ..Course::default()
+        Decision {
+            creations: creation::build_pods(self.job, &changes.create, snapshot.waiting.as_ref(), self.owned),
+            surplus_uids: surplus.iter().map(|member| member.uid.to_owned()).collect(),
+            ..Decision::default()
         }
     }
 
-    /// Counts (4.10) what is already gone, then what is new. Out: whether that was all.
-    fn count(&mut self, seen: &Seen<'a>, course: &Course) -> bool {
-        let tracked = |member: &Member<'_>| !course.unlinked.contains(member.uid) && member.tracked();
-        let held = self.mine.iter().filter(|member| seen.held.contains(member.uid) && tracked(member));
-        let still: BTreeSet<&str> = held.map(|member| member.uid).collect();
-        self.tally.flush(|uid| still.contains(uid));
-        if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &seen.progress) {
+    /// Counts recorded Pods whose finalizer is gone, then newly finished ones (4.10). Returns
+    /// `false` if the batch limit was reached.
+    fn count(&mut self, snapshot: &Snapshot<'a>, decision: &Decision) -> bool {
+        let tracked = |member: &PodSummary<'_>| !decision.surplus_uids.contains(member.uid) && member.is_tracked();
+        let recorded_pods = self.owned.iter().filter(|member| snapshot.recorded_uids.contains(member.uid) && tracked(member));
+        let still_tracked: BTreeSet<&str> = recorded_pods.map(|member| member.uid).collect();
+        self.tally.flush(|uid| still_tracked.contains(uid));
+        if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &snapshot.progress) {
             stored.failed = progress.failed.clone();
         }
-        // All of them once the Job ends; before, those that have ended, but for the ones whose count a replacement is to take over (4.9.2).
-        let free = if self.deleting || course.outcome.is_some() {
-            pod_summary::in_order(self.mine.iter().copied().filter(tracked))
+        // A finishing Job untracks all Pods. Otherwise only finished Pods are untracked, except
+        // those whose failure count awaits a replacement (4.9.2).
+        let candidates = if self.deleting || decision.outcome.is_some() {
+            pod_summary::sorted(self.owned.iter().copied().filter(tracked))
         } else {
-            let waiting: BTreeSet<&str> = seen.waiting.iter().flatten().map(|(_, pod)| ownership::uid(&pod.metadata)).collect();
-            seen.uncounted.iter().copied().filter(|member| !waiting.contains(member.uid)).collect()
+            let waiting: BTreeSet<&str> = snapshot.waiting.iter().flatten().map(|(_, pod)| ownership::uid(&pod.metadata)).collect();
+            snapshot.uncounted.iter().copied().filter(|member| !waiting.contains(member.uid)).collect()
         };
-        let noted = count::note(&mut self.tally, &free, self.spec, course.outcome.as_ref());
-        if noted.limited {
+        let recorded = count::record_pods(&mut self.tally, &candidates, self.spec, decision.outcome.as_ref());
+        if recorded.limited {
             self.plan.requeue(self.now);
         }
         self.tally.write(&mut self.status);
-        self.live_numbers();
-        if let Some(outcome) = &course.outcome {
-            outcome.announce(&mut self.status, self.now);
+        self.update_live_counts();
+        if let Some(outcome) = &decision.outcome {
+            outcome.set_interim_condition(&mut self.status, self.now);
         }
-        if !noted.strip.is_empty() {
-            if self.written.0 == self.status && seen.backoff != self.known.backoff {
-                // An ignored failure leaves no mark in the status, but the record of the delay must not get lost with its finalizer.
-                self.plan.write(&self.status, &seen.backoff, false);
+        if !recorded.untrack.is_empty() {
+            if self.planned_status.0 == self.status && snapshot.backoff != self.state.backoff {
+                // An ignored failure does not change the status, but the write commits the back-off
+                // record before the finalizer is removed.
+                self.plan.write(&self.status, &snapshot.backoff, false);
             }
-            self.written.change(&mut self.plan, &self.status, &seen.backoff, false);
-            self.noted = true;
-            let stripped: BTreeSet<&str> = noted.strip.iter().map(|pod| pod.uid.as_str()).collect();
-            self.tally.flush(|uid| !stripped.contains(uid));
+            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, false);
+            self.recorded = true;
+            let untracked: BTreeSet<&str> = recorded.untrack.iter().map(|pod| pod.uid.as_str()).collect();
+            self.tally.flush(|uid| !untracked.contains(uid));
             self.tally.write(&mut self.status);
-            self.plan.stages.push(Stage::RemoveFinalizers(noted.strip));
+            self.plan.stages.push(Stage::RemoveFinalizers(recorded.untrack));
         }
-        !noted.limited
+        !recorded.limited
     }
 
-    /// The status, the Events, and last the new Pods.
-    fn write(&mut self, seen: &Seen<'a>, course: Course, all_counted: bool) {
-        let over = all_counted && self.tally.uncounted() == 0 && self.live.terminating == 0 && self.live.active == 0;
-        let terminal = course.outcome.filter(|_| over);
+    /// Plans the status write, Events and Pod creations.
+    fn write(&mut self, snapshot: &Snapshot<'a>, decision: Decision, all_counted: bool) {
+        let is_drained = all_counted && self.tally.uncounted() == 0 && self.live.terminating == 0 && self.live.active == 0;
+        let terminal = decision.outcome.filter(|_| is_drained);
         if let Some(outcome) = &terminal {
             outcome.finish(&mut self.status, self.now);
         }
-        // Before creating, only what must not be lost is written; the other numbers follow once the Pods exist. Where creation was refused
-        // (a quota), they may never exist, and the numbers of those that do are told first.
-        let creates = !course.creations.is_empty();
-        let in_danger = !self.noted && status::counted(&self.written.0) != status::counted(&self.status);
-        if !creates || self.known.refused || in_danger {
-            self.written.change(&mut self.plan, &self.status, &seen.backoff, terminal.is_some());
+        // Write before creating Pods only if something could be lost, or if creation was rejected
+        // (by a quota, say) and the later write may never happen.
+        let creates = !decision.creations.is_empty();
+        let has_unsaved_changes = !self.recorded && status::without_derived_fields(&self.planned_status.0) != status::without_derived_fields(&self.status);
+        if !creates || self.state.creation_rejected || has_unsaved_changes {
+            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, terminal.is_some());
         }
         if let Some(outcome) = &terminal {
-            self.tell_end(outcome);
+            self.push_terminal_events(outcome);
         }
-        if let Some((reason, message)) = course.told {
-            self.plan.tell(false, reason, message);
+        if let Some((reason, message)) = decision.event {
+            self.plan.push_event(false, reason, message);
         }
         if creates {
-            self.live.active += course.creations.len();
-            self.plan.stages.push(Stage::CreatePods(course.creations));
-            self.live_numbers();
-            self.written.change(&mut self.plan, &self.status, &seen.backoff, false);
+            self.live.active += decision.creations.len();
+            self.plan.stages.push(Stage::CreatePods(decision.creations));
+            self.update_live_counts();
+            self.planned_status.write_if_changed(&mut self.plan, &self.status, &snapshot.backoff, false);
         }
     }
 
-    fn delete(&mut self, victims: &[Member<'_>], uncounted: bool) {
+    fn delete(&mut self, victims: &[PodSummary<'_>], uncounted: bool) {
         if victims.is_empty() {
             return;
         }
@@ -273,20 +278,20 @@ impl<'a> Sync<'a> {
         self.plan.stages.push(Stage::DeletePods { pods: pod_summary::references(victims), uncounted });
     }
 
-    fn live_numbers(&mut self) {
+    fn update_live_counts(&mut self) {
         self.status.active = count::counter(self.live.active as i64);
         self.status.ready = Some(self.live.ready as i32);
         self.status.terminating = Some(self.live.terminating as i32);
     }
 
-    fn tell_end(&mut self, outcome: &Outcome) {
+    fn push_terminal_events(&mut self, outcome: &Outcome) {
         match outcome {
-            Outcome::Failure { reason, message } => self.plan.tell(true, reason, message),
+            Outcome::Failure { reason, message } => self.plan.push_event(true, reason, message),
             Outcome::Success { .. } => {
                 if self.spec.completions.is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
-                    self.plan.tell(true, "TooManySucceededPods", "Too many succeeded pods running after completion count reached");
+                    self.plan.push_event(true, "TooManySucceededPods", "Too many succeeded pods running after completion count reached");
                 }
-                self.plan.tell(false, "Completed", "Job completed");
+                self.plan.push_event(false, "Completed", "Job completed");
             }
         }
     }

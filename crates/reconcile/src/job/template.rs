@@ -1,6 +1,4 @@
-//! The Pod that a Job creates from its template (spec/jobs.md 4.13).
-//!
-//! In: the Job. Out: a Pod without a name (the API server completes `generateName`). Never: changes the template's spec.
+//! Builds Pods from a Job's template (spec/jobs.md 4.13).
 
 use super::claim::owner_reference;
 use crate::ownership::{self, TRACKING_FINALIZER};
@@ -9,20 +7,22 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-/// Longest `generateName` that the API server takes: a DNS subdomain.
+/// Maximum length of `generateName`, which is a DNS subdomain.
 const GENERATE_NAME_LIMIT: usize = 253;
 
-/// `<job>-`, or the bare name where that is too long (4.13). The API server cuts it: cut here, a name with a dot at the edge would give no
-/// valid one.
-fn base(job: &str) -> String {
+/// Returns `<job>-`, or the bare name if that is too long (4.13). Truncation is left to the API
+/// server, since cutting at a dot here would give an invalid name.
+fn generate_name_for(job: &str) -> String {
     if job.len() < GENERATE_NAME_LIMIT { format!("{job}-") } else { job.to_owned() }
 }
 
 /// Longest prefix that leaves room for five random characters in a DNS label.
 pub const NAME_PREFIX_LIMIT: usize = 58;
 
-pub fn pod(job: &Job) -> Option<Pod> {
-    debug_assert!(!ownership::uid(&job.metadata).is_empty(), "owner references need it");
+/// Builds a Pod with `generateName`, an owner reference and the tracking finalizer. Returns `None`
+/// if the Job has no spec.
+pub fn build_pod(job: &Job) -> Option<Pod> {
+    debug_assert!(!ownership::uid(&job.metadata).is_empty(), "the owner reference needs the Job's UID");
     let template = &job.spec.as_ref()?.template;
     let meta = template.metadata.clone().unwrap_or_default();
     let mut finalizers = meta.finalizers.unwrap_or_default();
@@ -31,7 +31,7 @@ pub fn pod(job: &Job) -> Option<Pod> {
     }
     let metadata = ObjectMeta {
         namespace: job.metadata.namespace.clone(),
-        generate_name: Some(base(job.metadata.name.as_deref().unwrap_or_default())),
+        generate_name: Some(generate_name_for(job.metadata.name.as_deref().unwrap_or_default())),
         labels: meta.labels,
         annotations: meta.annotations,
         finalizers: Some(finalizers),
@@ -41,10 +41,10 @@ pub fn pod(job: &Job) -> Option<Pod> {
     Some(Pod { metadata, spec: template.spec.clone(), status: None })
 }
 
-/// `name` cut so that `name + tail` fits the limit. Names are ASCII, so every byte is a boundary.
+/// Returns `name + tail`, truncating `name` to fit [`NAME_PREFIX_LIMIT`].
 pub fn prefix(name: &str, tail: &str) -> String {
-    let cut: String = name.chars().take(NAME_PREFIX_LIMIT.saturating_sub(tail.len())).collect();
-    format!("{cut}{tail}")
+    let truncated: String = name.chars().take(NAME_PREFIX_LIMIT.saturating_sub(tail.len())).collect();
+    format!("{truncated}{tail}")
 }
 
 #[cfg(test)]
@@ -60,16 +60,16 @@ mod tests {
     }
 
     #[test]
-    fn long_names_of_jobs_give_valid_names_of_pods() {
-        // A dot in any place, so also at the edge of what the API server keeps.
+    fn long_job_names_give_valid_pod_names() {
+        // Try a dot at every position, including the truncation boundary.
         for length in [1, 57, 58, 59, 60, 252, 253] {
             for dot in 1..length.min(64) {
-                let job: String = (0..length).map(|at| if at == dot && dot + 1 < length { '.' } else { 'a' }).collect();
-                let name = piecework_api::names::generate(&base(&job), [0; 5]);
-                let wrong = piecework_api::names::dns_subdomain(&name);
-                assert!(wrong.is_empty(), "{job}: {name}: {wrong:?}");
+                let job: String = (0..length).map(|index| if index == dot && dot + 1 < length { '.' } else { 'a' }).collect();
+                let name = piecework_api::names::generate(&generate_name_for(&job), [0; 5]);
+                let errors = piecework_api::names::dns_subdomain(&name);
+                assert!(errors.is_empty(), "{job}: {name}: {errors:?}");
             }
-            assert!(base(&"a".repeat(length)).len() <= GENERATE_NAME_LIMIT);
+            assert!(generate_name_for(&"a".repeat(length)).len() <= GENERATE_NAME_LIMIT);
         }
     }
 }

@@ -1,6 +1,7 @@
-//! A model of everything around `reconcile`: an API server in memory, caches that may lag, Pods that do what the test says (tests only).
+//! A model cluster for testing `reconcile`, with an in-memory API server, lagging caches, scripted
+//! Pods and a manual clock.
 //!
-//! In: plans. Out: states, and panics where a write breaks what the API promises (3.4) or counts a Pod twice. Never: time of its own.
+//! It panics if a write violates the API's status rules (3.4) or counts a Pod twice.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,25 +19,25 @@ use k8s_openapi::{
 use std::collections::BTreeSet;
 use std::collections::{BTreeMap, VecDeque};
 
-pub const GRACE: i64 = 30;
+pub const GRACE_PERIOD_SECONDS: i64 = 30;
 
 #[derive(Clone)]
-pub struct World {
+pub struct TestCluster {
     pub job: Job,
     pub pods: BTreeMap<String, Pod>,
-    pub known: Known,
+    pub state: TrackedState,
     pub now: Timestamp,
-    pub told: Vec<String>,
-    /// Creation time of every Pod ever made.
+    pub event_reasons: Vec<String>,
+    /// The creation time of every Pod.
     pub created: Vec<Timestamp>,
-    pub most_active: usize,
-    pub most_uncounted: usize,
+    pub max_active: usize,
+    pub max_uncounted: usize,
     pub counted: BTreeSet<String>,
     /// Pods that reached a terminal phase with the tracking finalizer on.
-    pub ended: BTreeMap<String, Pod>,
-    /// The smallest number of completions there ever was; indexes above come and go.
-    pub least_completions: i32,
-    /// Whether what happens at one `now` follows quickly on each other. Otherwise each status write is long ago at once.
+    pub terminated: BTreeMap<String, Pod>,
+    /// The lowest value `completions` has had. Higher indexes may have been scaled away.
+    pub min_completions: i32,
+    /// Enables status coalescing. If false, each write is backdated so that none is deferred.
     pub coalesces: bool,
     job_changes: VecDeque<Job>,
     pod_changes: VecDeque<(String, Option<Pod>)>,
@@ -45,8 +46,8 @@ pub struct World {
     serial: u64,
 }
 
-impl World {
-    pub fn job(change: impl FnOnce(&mut JobSpec)) -> World {
+impl TestCluster {
+    pub fn with_job(change: impl FnOnce(&mut JobSpec)) -> TestCluster {
         let labels: BTreeMap<String, String> = [("app".to_owned(), "pi".to_owned())].into();
         let mut spec = JobSpec {
             parallelism: Some(1),
@@ -60,7 +61,7 @@ impl World {
             ..JobSpec::default()
         };
         change(&mut spec);
-        let least_completions = spec.completions.unwrap_or(0);
+        let min_completions = spec.completions.unwrap_or(0);
         let metadata = ObjectMeta {
             name: Some("pi".into()),
             namespace: Some("default".into()),
@@ -69,19 +70,19 @@ impl World {
             ..ObjectMeta::default()
         };
         let job = Job { metadata, spec: Some(spec), status: None };
-        World {
+        TestCluster {
             cached_job: job.clone(),
             job,
             pods: BTreeMap::new(),
-            known: Known::default(),
+            state: TrackedState::default(),
             now: Timestamp::from_second(1_000_000).unwrap(),
-            told: Vec::new(),
+            event_reasons: Vec::new(),
             created: Vec::new(),
-            most_active: 0,
-            most_uncounted: 0,
+            max_active: 0,
+            max_uncounted: 0,
             counted: BTreeSet::new(),
-            ended: BTreeMap::new(),
-            least_completions,
+            terminated: BTreeMap::new(),
+            min_completions,
             coalesces: false,
             job_changes: VecDeque::new(),
             pod_changes: VecDeque::new(),
@@ -95,7 +96,7 @@ impl World {
     }
 
     /// (succeeded, failed, active, terminating)
-    pub fn numbers(&self) -> (i32, i32, i32, i32) {
+    pub fn counts(&self) -> (i32, i32, i32, i32) {
         let status = self.status();
         (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0), status.active.unwrap_or(0), status.terminating.unwrap_or(0))
     }
@@ -112,51 +113,51 @@ impl World {
             .collect()
     }
 
-    pub fn indexed(&self) -> bool {
-        indexed::indexed(self.job.spec.as_ref().unwrap())
+    pub fn is_indexed(&self) -> bool {
+        indexed::is_indexed(self.job.spec.as_ref().unwrap())
     }
 
-    /// Whether this Pod, which ended with the finalizer on, has left its mark in the status.
-    pub fn accounted(&self, uid: &str, pod: &Pod) -> bool {
+    /// Returns whether the status accounts for a Pod that terminated with the finalizer.
+    pub fn is_accounted_for(&self, uid: &str, pod: &Pod) -> bool {
         let spec = self.job.spec.as_ref().unwrap();
-        if self.counted.contains(uid) || failure_policy::verdict(spec, pod) == Verdict::Ignore {
+        if self.counted.contains(uid) || failure_policy::evaluate(spec, pod) == Verdict::Ignore {
             return true;
         }
-        if !self.indexed() {
+        if !self.is_indexed() {
             return false;
         }
         let status = self.status();
         let early =
-            conditions::holds(&status, conditions::COMPLETE).is_some_and(|complete| complete.reason.as_deref() == Some("SuccessPolicy"));
-        if early && pods::deleting(pod) {
+            conditions::find_true(&status, conditions::COMPLETE).is_some_and(|complete| complete.reason.as_deref() == Some("SuccessPolicy"));
+        if early && pods::is_deleting(pod) {
             return true;
         }
         let marked = |index: i32| {
-            [&status.completed_indexes, &status.failed_indexes].iter().any(|text| index_audit::read(text.as_deref()).contains(&index))
+            [&status.completed_indexes, &status.failed_indexes].iter().any(|text| index_audit::parse_indexes(text.as_deref()).contains(&index))
         };
-        index_audit::index_of(pod).is_none_or(|index| index >= self.least_completions || (pods::succeeded(pod) && marked(index)))
+        index_audit::index_of(pod).is_none_or(|index| index >= self.min_completions || (pods::has_succeeded(pod) && marked(index)))
     }
 
     /// UIDs of the active Pods of an index.
-    pub fn of_index(&self, index: i32) -> Vec<String> {
+    pub fn active_with_index(&self, index: i32) -> Vec<String> {
         self.active().into_iter().filter(|uid| index_audit::index_of(&self.pods[uid]) == Some(index)).collect()
     }
 
     pub fn active(&self) -> Vec<String> {
-        let ours = |pod: &Pod| ownership::controller(&pod.metadata).is_some_and(|owner| owner.uid == "job-uid");
-        self.pods.iter().filter(|(_, pod)| pods::active(pod) && ours(pod)).map(|(uid, _)| uid.clone()).collect()
+        let is_owned = |pod: &Pod| ownership::controller(&pod.metadata).is_some_and(|owner| owner.uid == "job-uid");
+        self.pods.iter().filter(|(_, pod)| pods::is_active(pod) && is_owned(pod)).map(|(uid, _)| uid.clone()).collect()
     }
 
     pub fn plan(&self) -> Plan {
         let pods: Vec<Arc<Pod>> = self.cached_pods.values().cloned().map(Arc::new).collect();
-        reconcile(&self.cached_job, &pods, &self.known, self.now)
+        reconcile(&self.cached_job, &pods, &self.state, self.now)
     }
 
     pub fn cached(&self) -> (Job, Vec<Arc<Pod>>) {
         (self.cached_job.clone(), self.cached_pods.values().cloned().map(Arc::new).collect())
     }
 
-    /// Sees everything, reconciles until nothing is left to do now; the wait it ended with.
+    /// Reconciles with fresh caches until the plan is empty, and returns its requeue time.
     pub fn settle(&mut self) -> Option<Timestamp> {
         for _ in 0..100 {
             self.observe_all();
@@ -165,7 +166,7 @@ impl World {
             if plan.is_empty() {
                 return plan.requeue_at;
             }
-            assert!(self.apply(&plan, usize::MAX), "nobody else writes: {plan:?}");
+            assert!(self.apply(&plan, usize::MAX), "unexpected write conflict: {plan:?}");
         }
         panic!("does not settle: {:?}", self.plan());
     }
@@ -174,10 +175,10 @@ impl World {
         self.now = self.now.saturating_add(SignedDuration::from_secs(seconds)).unwrap();
     }
 
-    /// Loses what is only in memory; a new controller starts with full caches.
+    /// Simulates a controller restart: drops the in-memory state and refreshes the caches.
     pub fn crash(&mut self) {
         self.observe_all();
-        self.known = Known::new(self.known.settings.clone());
+        self.state = TrackedState::new(self.state.settings.clone());
     }
 
     /// Applies up to `stages` stages the way the applier does; false when one failed.
@@ -187,7 +188,7 @@ impl World {
             if !self.apply_stage(stage, &mut version) {
                 return false;
             }
-            self.told.extend(plan.events.iter().filter(|event| event.after_stage == Some(index)).map(|event| event.reason.clone()));
+            self.event_reasons.extend(plan.events.iter().filter(|event| event.after_stage == Some(index)).map(|event| event.reason.clone()));
         }
         true
     }
@@ -201,22 +202,22 @@ impl World {
                         return false;
                     }
                     let adopt = matches!(stage, Stage::AdoptPods(_));
-                    let pod = if adopt { adopted(&self.job, &pod) } else { released(pod) };
+                    let pod = if adopt { adopt_pod(&self.job, &pod) } else { release_pod(pod) };
                     self.put(&reference.uid, pod);
                 }
             }
             Stage::DeletePods { pods, uncounted } => {
-                assert!(pods.len() <= scaling::PODS_PER_SYNC || !uncounted);
+                assert!(pods.len() <= scaling::MAX_PODS_PER_SYNC || !uncounted);
                 for pod in pods {
                     if *uncounted {
-                        let seen = |found: &Pod| found.metadata.resource_version.as_deref() == Some(&pod.resource_version);
-                        if self.pods.get(&pod.uid).is_some_and(|found| !seen(found)) {
+                        let cached = |found: &Pod| found.metadata.resource_version.as_deref() == Some(&pod.resource_version);
+                        if self.pods.get(&pod.uid).is_some_and(|found| !cached(found)) {
                             return false;
                         }
-                        self.strip(&pod.uid);
+                        self.remove_finalizer(&pod.uid);
                     }
                     if self.pods.contains_key(&pod.uid) {
-                        self.known.learn(Fact::DeletionAsked { pod_uid: pod.uid.clone(), at: self.now });
+                        self.state.record(Observation::DeletionRequested { pod_uid: pod.uid.clone(), at: self.now });
                         self.delete(&pod.uid);
                     }
                 }
@@ -229,7 +230,7 @@ impl World {
                 self.job.status = Some(write.status.clone());
                 self.touch_job();
                 *version = self.job.metadata.resource_version.clone();
-                self.known.learn(Fact::StatusWritten {
+                self.state.record(Observation::StatusWritten {
                     job_uid: "job-uid".into(),
                     resource_version: version.clone().unwrap(),
                     backoff: write.backoff.clone(),
@@ -239,55 +240,57 @@ impl World {
             }
             Stage::RemoveFinalizers(list) => {
                 for pod in list {
-                    // One that ends after it was freed (the Job had succeeded, or is being deleted) need not count.
-                    if self.cached_pods.get(&pod.uid).is_some_and(|seen| !pods::has_ended(seen)) {
-                        self.ended.remove(&pod.uid);
+                    // A Pod untracked while still running (its Job succeeded or is being deleted)
+                    // need not be counted.
+                    if self.cached_pods.get(&pod.uid).is_some_and(|cached| !pods::has_terminated(cached)) {
+                        self.terminated.remove(&pod.uid);
                     }
-                    self.strip(&pod.uid);
-                    self.known.learn(Fact::FinalizerRemoved { pod_uid: pod.uid.clone() });
+                    self.remove_finalizer(&pod.uid);
+                    self.state.record(Observation::FinalizerRemoved { pod_uid: pod.uid.clone() });
                 }
             }
             Stage::CreatePods(list) => {
                 let parallelism = self.cached_job.spec.as_ref().unwrap().parallelism.unwrap();
-                assert!(list.len() <= scaling::PODS_PER_SYNC);
+                assert!(list.len() <= scaling::MAX_PODS_PER_SYNC);
                 assert!(self.active().len() + list.len() <= parallelism as usize, "more Pods than parallelism");
-                self.known.learn(Fact::CreationsAsked { count: list.len() as u32, at: self.now });
+                self.state.record(Observation::CreationsRequested { count: list.len() as u32, at: self.now });
                 for pod in list {
-                    if self.indexed() {
-                        // A stale size is no fault: what is too many goes away once it is seen.
+                    if self.is_indexed() {
+                        // A stale `completions` is fine, since surplus Pods are deleted once the
+                        // change is observed.
                         let completions = self.cached_job.spec.as_ref().and_then(|spec| spec.completions);
-                        index_audit::creation(&self.job, completions, &self.pods, pod);
+                        index_audit::check_creation(&self.job, completions, &self.pods, pod);
                     }
                     self.create(pod.clone());
                 }
-                self.most_active = self.most_active.max(self.active().len());
+                self.max_active = self.max_active.max(self.active().len());
             }
         }
         true
     }
 
-    /// What every status write must keep (3.4, 4.10).
+    /// Asserts the invariants of a status write (3.4, 4.10).
     fn audit(&mut self, new: &JobStatus) {
         let old = self.status();
         let number = |value: Option<i32>| value.unwrap_or(0);
-        assert!(!conditions::finished(&self.job), "a finished Job is never written again");
-        assert!(number(new.failed) >= number(old.failed), "a counter fell");
-        assert!(self.indexed() || number(new.succeeded) >= number(old.succeeded), "a counter fell");
-        if self.indexed() {
-            index_audit::status_write(&self.job, &self.pods, new);
+        assert!(!conditions::is_finished(&self.job), "a finished Job is never written again");
+        assert!(number(new.failed) >= number(old.failed), "status.failed decreased");
+        assert!(self.is_indexed() || number(new.succeeded) >= number(old.succeeded), "status.succeeded decreased");
+        if self.is_indexed() {
+            index_audit::check_status_write(&self.job, &self.pods, new);
         }
         let lists = |status: &JobStatus| {
             let lists = status.uncounted_terminated_pods.clone().unwrap_or_default();
             (lists.succeeded.unwrap_or_default(), lists.failed.unwrap_or_default())
         };
         let (before, after) = (lists(&old), lists(new));
-        for (which, before, after, old, new) in [
+        for (counter, before, after, old, new) in [
             ("succeeded", before.0, after.0.clone(), old.succeeded, new.succeeded),
             ("failed", before.1, after.1.clone(), old.failed, new.failed),
         ] {
             let dropped: Vec<&String> = before.iter().filter(|uid| !after.contains(uid)).collect();
             // Successes of an Indexed Job are audited by index.
-            if self.indexed() && which == "succeeded" {
+            if self.is_indexed() && counter == "succeeded" {
                 continue;
             }
             assert_eq!(number(new) - number(old), dropped.len() as i32, "one count per UID");
@@ -297,20 +300,20 @@ impl World {
                 assert!(!finalizer, "{uid} counted before its finalizer was gone");
             }
         }
-        let held: Vec<&String> = after.0.iter().chain(&after.1).collect();
-        let distinct: BTreeSet<&&String> = held.iter().collect();
-        assert_eq!(distinct.len(), held.len(), "a UID is held once");
-        assert!(held.iter().all(|uid| !self.counted.contains(*uid)), "a counted UID came back");
-        self.most_uncounted = self.most_uncounted.max(held.len());
-        assert!(held.len() <= count::UNCOUNTED_LIMIT);
+        let uncounted: Vec<&String> = after.0.iter().chain(&after.1).collect();
+        let distinct: BTreeSet<&&String> = uncounted.iter().collect();
+        assert_eq!(distinct.len(), uncounted.len(), "duplicate uncounted UID");
+        assert!(uncounted.iter().all(|uid| !self.counted.contains(*uid)), "a counted UID came back");
+        self.max_uncounted = self.max_uncounted.max(uncounted.len());
+        assert!(uncounted.len() <= count::UNCOUNTED_LIMIT);
         assert!(number(new.ready) <= number(new.active));
         let job = Job { status: Some(new.clone()), ..Job::default() };
-        if conditions::finished(&job) {
-            assert!(held.is_empty() && number(new.active) == 0 && number(new.terminating) == 0 && new.start_time.is_some());
-            assert_eq!(new.completion_time.is_some(), conditions::holds(new, conditions::COMPLETE).is_some());
+        if conditions::is_finished(&job) {
+            assert!(uncounted.is_empty() && number(new.active) == 0 && number(new.terminating) == 0 && new.start_time.is_some());
+            assert_eq!(new.completion_time.is_some(), conditions::find_true(new, conditions::COMPLETE).is_some());
         }
         for interim in [conditions::FAILURE_TARGET, conditions::SUCCESS_CRITERIA_MET] {
-            assert!(conditions::holds(&old, interim).is_none() || conditions::holds(new, interim).is_some());
+            assert!(conditions::find_true(&old, interim).is_none() || conditions::find_true(new, interim).is_some());
         }
     }
 
@@ -323,23 +326,23 @@ impl World {
     pub fn change_spec(&mut self, change: impl FnOnce(&mut JobSpec)) {
         let spec = self.job.spec.as_mut().unwrap();
         change(spec);
-        self.least_completions = self.least_completions.min(spec.completions.unwrap_or(0));
+        self.min_completions = self.min_completions.min(spec.completions.unwrap_or(0));
         self.touch_job();
     }
 
     pub fn put(&mut self, uid: &str, mut pod: Pod) {
         self.serial += 1;
         pod.metadata.resource_version = Some(self.serial.to_string());
-        if pods::has_ended(&pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
-            self.ended.insert(uid.to_owned(), pod.clone());
+        if pods::has_terminated(&pod) && ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
+            self.terminated.insert(uid.to_owned(), pod.clone());
         }
-        let gone = pod.metadata.deletion_grace_period_seconds == Some(0) && pod.metadata.finalizers.iter().flatten().next().is_none();
-        if gone {
+        let is_removed = pod.metadata.deletion_grace_period_seconds == Some(0) && pod.metadata.finalizers.iter().flatten().next().is_none();
+        if is_removed {
             self.pods.remove(uid);
         } else {
             self.pods.insert(uid.to_owned(), pod.clone());
         }
-        self.pod_changes.push_back((uid.to_owned(), (!gone).then_some(pod)));
+        self.pod_changes.push_back((uid.to_owned(), (!is_removed).then_some(pod)));
     }
 
     pub fn create(&mut self, mut pod: Pod) -> String {
@@ -353,7 +356,7 @@ impl World {
         uid
     }
 
-    fn strip(&mut self, uid: &str) {
+    fn remove_finalizer(&mut self, uid: &str) {
         if let Some(mut pod) = self.pods.get(uid).cloned() {
             pod.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != TRACKING_FINALIZER);
             self.put(uid, pod);
@@ -364,7 +367,7 @@ impl World {
     pub fn delete(&mut self, uid: &str) {
         let Some(mut pod) = self.pods.get(uid).cloned() else { return };
         let bound = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());
-        let grace = if bound && !pods::has_ended(&pod) { GRACE } else { 0 };
+        let grace = if bound && !pods::has_terminated(&pod) { GRACE_PERIOD_SECONDS } else { 0 };
         if pod.metadata.deletion_timestamp.is_none() {
             pod.metadata.deletion_timestamp = Some(Time(self.now.saturating_add(SignedDuration::from_secs(grace)).unwrap()));
             pod.metadata.deletion_grace_period_seconds = Some(grace);
@@ -372,9 +375,9 @@ impl World {
         }
     }
 
-    /// The node agent starts it.
+    /// Binds the Pod and marks it running and ready.
     pub fn start(&mut self, uid: &str) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| pods::active(pod)).cloned() else { return };
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| pods::is_active(pod)).cloned() else { return };
         pod.spec.get_or_insert_default().node_name = Some("node".into());
         let ready = PodCondition {
             type_: "Ready".into(),
@@ -386,9 +389,10 @@ impl World {
         self.put(uid, pod);
     }
 
-    /// It ends with this exit code; a Pod being deleted goes away once nothing holds it.
-    pub fn end(&mut self, uid: &str, code: i32) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_ended(pod)).cloned() else { return };
+    /// Terminates the Pod with this exit code. If it is being deleted, it is removed once it has no
+    /// finalizers.
+    pub fn finish_pod(&mut self, uid: &str, code: i32) {
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned() else { return };
         pod.spec.get_or_insert_default().node_name = Some("node".into());
         let terminated =
             ContainerStateTerminated { exit_code: code, finished_at: Some(Time(self.now)), ..ContainerStateTerminated::default() };
@@ -406,31 +410,31 @@ impl World {
             conditions: Some(conditions),
             ..PodStatus::default()
         });
-        if pods::deleting(&pod) {
+        if pods::is_deleting(&pod) {
             pod.metadata.deletion_grace_period_seconds = Some(0);
         }
         self.put(uid, pod);
     }
 
-    /// Something is about to end it that is not its fault.
+    /// Adds the `DisruptionTarget` condition.
     pub fn disrupt(&mut self, uid: &str) {
-        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_ended(pod)).cloned() else { return };
+        let Some(mut pod) = self.pods.get(uid).filter(|pod| !pods::has_terminated(pod)).cloned() else { return };
         let target = PodCondition { type_: "DisruptionTarget".into(), status: "True".into(), ..PodCondition::default() };
         pod.status.get_or_insert_default().conditions.get_or_insert_default().push(target);
         self.put(uid, pod);
     }
 
-    pub fn restarted(&mut self, uid: &str, restarts: i32) {
+    pub fn set_restart_count(&mut self, uid: &str, restarts: i32) {
         let mut pod = self.pods[uid].clone();
         let container = ContainerStatus { restart_count: restarts, ..ContainerStatus::default() };
         pod.status.as_mut().unwrap().container_statuses = Some(vec![container]);
         self.put(uid, pod);
     }
 
-    pub fn end_all(&mut self, code: i32) {
-        let unended: Vec<String> = self.pods.iter().filter(|(_, pod)| !pods::has_ended(pod)).map(|(uid, _)| uid.clone()).collect();
-        for uid in unended {
-            self.end(&uid, code);
+    pub fn finish_all_pods(&mut self, code: i32) {
+        let running: Vec<String> = self.pods.iter().filter(|(_, pod)| !pods::has_terminated(pod)).map(|(uid, _)| uid.clone()).collect();
+        for uid in running {
+            self.finish_pod(&uid, code);
         }
     }
 
@@ -438,7 +442,7 @@ impl World {
         self.observe(usize::MAX, usize::MAX);
     }
 
-    /// The caches see that many more changes of the Job and of Pods, and the facts in them are learnt.
+    /// Delivers up to this many pending Job and Pod changes to the caches and the tracked state.
     pub fn observe(&mut self, job_changes: usize, pod_changes: usize) {
         for _ in 0..job_changes {
             let Some(job) = self.job_changes.pop_front() else { break };
@@ -447,8 +451,8 @@ impl World {
         for _ in 0..pod_changes {
             let Some((uid, new)) = self.pod_changes.pop_front() else { break };
             let old = self.cached_pods.get(&uid);
-            for fact in memory::facts(old, new.as_ref(), self.now) {
-                self.known.learn(fact);
+            for observation in memory::observations(old, new.as_ref(), self.now) {
+                self.state.record(observation);
             }
             match new {
                 Some(pod) => self.cached_pods.insert(uid, pod),
@@ -459,7 +463,7 @@ impl World {
 }
 
 /// The Pod as it is after the adoption patch.
-pub fn adopted(job: &Job, pod: &Pod) -> Pod {
+pub fn adopt_pod(job: &Job, pod: &Pod) -> Pod {
     let mut pod = pod.clone();
     pod.metadata.owner_references.get_or_insert_default().push(claim::owner_reference(job));
     if !ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
@@ -468,7 +472,7 @@ pub fn adopted(job: &Job, pod: &Pod) -> Pod {
     pod
 }
 
-fn released(mut pod: Pod) -> Pod {
+fn release_pod(mut pod: Pod) -> Pod {
     pod.metadata.owner_references.get_or_insert_default().retain(|owner| owner.uid != "job-uid");
     pod.metadata.finalizers.get_or_insert_default().retain(|finalizer| finalizer != TRACKING_FINALIZER);
     pod

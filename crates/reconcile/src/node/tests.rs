@@ -1,4 +1,4 @@
-//! Tables of node loss: silence, taints, tolerations, the protection against mass failure.
+//! Tests for heartbeat timeouts, taints, tolerations and mass failure protection.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -20,32 +20,32 @@ fn node(name: &str, ready: &str, taints: Value) -> Arc<Node> {
     )
 }
 
-fn seen(node: Arc<Node>, silent: i64, pods: Vec<Arc<Pod>>) -> Seen {
-    Seen { node, silent: SignedDuration::from_secs(silent), known: SignedDuration::MAX, pods }
+fn observed(node: Arc<Node>, silent: i64, pods: Vec<Arc<Pod>>) -> ObservedNode {
+    ObservedNode { node, since_heartbeat: SignedDuration::from_secs(silent), observed_for: SignedDuration::MAX, pods }
 }
 
 fn pod(phase: &str, tolerations: Value) -> Arc<Pod> {
     Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "p", "uid": "p"}, "spec": {"containers": [], "tolerations": tolerations}, "status": {"phase": phase}})).unwrap())
 }
 
-/// A second node that is well, so that the first is not an outage.
-fn other() -> Seen {
-    seen(node("other", "True", json!([])), 0, vec![])
+/// A healthy second node, so that losing the first is not a full outage.
+fn healthy_node() -> ObservedNode {
+    observed(node("other", "True", json!([])), 0, vec![])
 }
 
-fn texts(plan: &Plan) -> Vec<String> {
+fn describe(plan: &Plan) -> Vec<String> {
     plan.steps
         .iter()
         .map(|step| match step {
-            Step::Conditions { node, conditions, lost } => {
+            Step::Conditions { node, conditions, was_ready } => {
                 let all: Vec<String> =
                     conditions.iter().map(|c| format!("{}={}/{}", c.type_, c.status, c.reason.clone().unwrap())).collect();
-                format!("{} {}{}", node.name, all.join(" "), if *lost { " lost" } else { "" })
+                format!("{} {}{}", node.name, all.join(" "), if *was_ready { " lost" } else { "" })
             }
-            Step::Taints { node, taints, given_up } => {
+            Step::Taints { node, taints, starts_eviction } => {
                 let all: Vec<String> =
                     taints.iter().map(|taint| format!("{}:{}", taint.key.rsplit('/').next().unwrap(), taint.effect)).collect();
-                format!("{} [{}]{}", node.name, all.join(" "), if *given_up { " given up" } else { "" })
+                format!("{} [{}]{}", node.name, all.join(" "), if *starts_eviction { " evicting" } else { "" })
             }
             Step::Evict(pod) => format!("evict {}", pod.name),
         })
@@ -60,7 +60,7 @@ fn taint(key: &str, effect: &str, added: i64) -> Value {
 fn states_become_conditions_and_taints() {
     let unreachable = || json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
     let foreign = json!({"key": "gpu", "effect": "NoSchedule"});
-    // (Ready, silent seconds, taints, steps)
+    // (Ready, seconds since heartbeat, taints, steps)
     let rows = [
         ("True", 49, json!([]), vec![]),
         (
@@ -69,15 +69,15 @@ fn states_become_conditions_and_taints() {
             json!([]),
             vec![
                 "n Ready=Unknown/NodeStatusUnknown MemoryPressure=Unknown/NodeStatusUnknown DiskPressure=Unknown/NodeStatusNeverUpdated PIDPressure=Unknown/NodeStatusNeverUpdated lost",
-                "n [unreachable:NoSchedule unreachable:NoExecute] given up",
+                "n [unreachable:NoSchedule unreachable:NoExecute] evicting",
             ],
         ),
         ("Unknown", 500, unreachable(), vec![]),
-        // The agent is heard of again, and then says that it is ready.
+        // Heartbeats resume, then the agent reports Ready.
         ("Unknown", 0, unreachable(), vec![]),
         ("True", 0, unreachable(), vec!["n []"]),
-        ("False", 0, json!([foreign]), vec!["n [gpu:NoSchedule not-ready:NoSchedule not-ready:NoExecute] given up"]),
-        ("False", 0, unreachable(), vec!["n [not-ready:NoSchedule not-ready:NoExecute] given up"]),
+        ("False", 0, json!([foreign]), vec!["n [gpu:NoSchedule not-ready:NoSchedule not-ready:NoExecute] evicting"]),
+        ("False", 0, unreachable(), vec!["n [not-ready:NoSchedule not-ready:NoExecute] evicting"]),
         ("True", 0, json!([foreign]), vec![]),
         ("", 49, json!([]), vec![]),
         (
@@ -90,30 +90,30 @@ fn states_become_conditions_and_taints() {
         ),
     ];
     for (ready, silent, taints, expected) in rows {
-        let plan = reconcile(&[seen(node("n", ready, taints.clone()), silent, vec![]), other()], SILENCE, None, at(100));
-        assert_eq!(texts(&plan), expected, "{ready:?} {silent} {taints}");
+        let plan = reconcile(&[observed(node("n", ready, taints.clone()), silent, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(100));
+        assert_eq!(describe(&plan), expected, "{ready:?} {silent} {taints}");
     }
 }
 
-/// Or a node that is silent now and then would keep its Pods for ever.
+/// Otherwise a flapping node would never have its Pods evicted.
 #[test]
-fn tolerations_go_on_when_one_taint_takes_the_place_of_the_other() {
+fn swapping_taints_keeps_time_added() {
     let before = json!([taint("unreachable", "NoSchedule", 7), taint("unreachable", "NoExecute", 7)]);
-    let plan = reconcile(&[seen(node("n", "False", before), 0, vec![]), other()], SILENCE, None, at(200));
+    let plan = reconcile(&[observed(node("n", "False", before), 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(200));
     let [Step::Taints { taints, .. }] = &plan.steps[..] else { panic!("{plan:?}") };
     assert_eq!(json!(taints), json!([taint("not-ready", "NoSchedule", 200), taint("not-ready", "NoExecute", 7)]));
 }
 
 #[test]
-fn a_clock_that_is_set_back_keeps_no_pod_on_a_lost_node() {
+fn clock_step_back_does_not_block_eviction() {
     let lost = |since| json!([taint("unreachable", "NoSchedule", since), taint("unreachable", "NoExecute", since)]);
     let mut pod = pod("Running", json!([{"operator": "Exists", "tolerationSeconds": 300}]));
     Arc::make_mut(&mut pod).metadata.creation_timestamp = Some(Time(at(9000)));
-    let plan = |since, now| reconcile(&[seen(node("n", "Unknown", lost(since)), 400, vec![pod.clone()]), other()], SILENCE, None, at(now));
-    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else { panic!("the taints keep their time") };
+    let plan = |since, now| reconcile(&[observed(node("n", "Unknown", lost(since)), 400, vec![pod.clone()]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(now));
+    let [Step::Taints { taints, .. }] = &plan(9500, 0).steps[..] else { panic!("timeAdded should have been reset") };
     assert_eq!(json!(taints), lost(0));
-    assert_eq!(plan(0, 299).again, Some(at(300)));
-    assert_eq!(texts(&plan(0, 300)), ["evict p"]);
+    assert_eq!(plan(0, 299).requeue_at, Some(at(300)));
+    assert_eq!(describe(&plan(0, 300)), ["evict p"]);
 }
 
 #[test]
@@ -121,18 +121,18 @@ fn time_under_a_taint_that_is_tolerated_for_ever_does_not_count() {
     let swapped = json!([taint("unreachable", "NoSchedule", 600), taint("unreachable", "NoExecute", 0)]);
     let tolerates =
         |key: &str, seconds| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "tolerationSeconds": seconds});
-    for (not_ready, again) in [(Some(300), None), (None, Some(900))] {
+    for (not_ready, requeue_at) in [(Some(300), None), (None, Some(900))] {
         let pod = pod("Running", json!([tolerates("not-ready", not_ready), tolerates("unreachable", Some(300))]));
-        let plan = reconcile(&[seen(node("n", "Unknown", swapped.clone()), 400, vec![pod]), other()], SILENCE, None, at(601));
-        assert_eq!((texts(&plan).is_empty(), plan.again), (again.is_some(), again.map(at)), "{not_ready:?}");
+        let plan = reconcile(&[observed(node("n", "Unknown", swapped.clone()), 400, vec![pod]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(601));
+        assert_eq!((describe(&plan).is_empty(), plan.requeue_at), (requeue_at.is_some(), requeue_at.map(at)), "{not_ready:?}");
     }
 }
 
 #[test]
-fn tolerations_say_when_a_pod_leaves() {
+fn tolerations_determine_eviction_time() {
     let both = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
     let tolerates = |seconds: Option<i64>| json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
-    // (tolerations, phase, seconds since the taint, evicted, look again)
+    // (tolerations, phase, seconds since the taint, evicted, requeue)
     let rows = [
         (json!([]), "Running", 0, true, None),
         (json!([tolerates(Some(300))]), "Running", 299, false, Some(300)),
@@ -146,27 +146,28 @@ fn tolerations_say_when_a_pod_leaves() {
         (json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists"}]), "Running", 0, true, None),
         (json!([tolerates(Some(-5))]), "Running", 0, true, None),
     ];
-    for (tolerations, phase, seconds, evicted, again) in rows {
-        let lost = seen(node("n", "Unknown", both.clone()), 400, vec![pod(phase, tolerations.clone())]);
-        let plan = reconcile(&[lost, other()], SILENCE, None, at(seconds));
-        assert_eq!(texts(&plan), if evicted { vec!["evict p"] } else { vec![] }, "{tolerations} {phase} {seconds}");
-        assert_eq!(plan.again, again.map(at), "{tolerations}");
+    for (tolerations, phase, seconds, evicted, requeue_at) in rows {
+        let lost = observed(node("n", "Unknown", both.clone()), 400, vec![pod(phase, tolerations.clone())]);
+        let plan = reconcile(&[lost, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(seconds));
+        assert_eq!(describe(&plan), if evicted { vec!["evict p"] } else { vec![] }, "{tolerations} {phase} {seconds}");
+        assert_eq!(plan.requeue_at, requeue_at.map(at), "{tolerations}");
     }
-    // Everything was off for long.
-    let returning = Seen { known: SignedDuration::ZERO, ..seen(node("n", "Unknown", both.clone()), 0, vec![pod("Running", json!([]))]) };
-    assert_eq!(texts(&reconcile(&[returning, other()], SILENCE, None, at(9000))), [""; 0]);
-    // A Pod that came to a node with an old taint has its full time. (created, conditions, now, look again)
+    // The whole cluster restarts after a long downtime.
+    let returning = ObservedNode { observed_for: SignedDuration::ZERO, ..observed(node("n", "Unknown", both.clone()), 0, vec![pod("Running", json!([]))]) };
+    assert_eq!(describe(&reconcile(&[returning, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(9000))), [""; 0]);
+    // A Pod bound after the taint gets its full toleration period. (created, conditions, now,
+    // requeue)
     let bound = |second: i64| json!([{"type": "PodScheduled", "status": "True", "lastTransitionTime": at(second).to_string()}]);
-    for (created, conditions, now, again) in [(1000, json!([]), 1200, 1300), (1000, bound(1010), 1200, 1310), (-50, bound(-40), 100, 300)] {
+    for (created, conditions, now, requeue_at) in [(1000, json!([]), 1200, 1300), (1000, bound(1010), 1200, 1310), (-50, bound(-40), 100, 300)] {
         let mut late = pod("Running", json!([tolerates(Some(300))]));
         let changed = Arc::make_mut(&mut late);
         changed.metadata.creation_timestamp = Some(Time(at(created)));
         changed.status.as_mut().unwrap().conditions = serde_json::from_value(conditions).unwrap();
-        let lost = seen(node("n", "Unknown", both.clone()), 2000, vec![late]);
-        let plan = reconcile(&[lost, other()], SILENCE, None, at(now));
-        assert_eq!((texts(&plan), plan.again), (vec![], Some(at(again))), "{created}");
+        let lost = observed(node("n", "Unknown", both.clone()), 2000, vec![late]);
+        let plan = reconcile(&[lost, healthy_node()], DEFAULT_GRACE_PERIOD, None, at(now));
+        assert_eq!((describe(&plan), plan.requeue_at), (vec![], Some(at(requeue_at))), "{created}");
     }
-    // Taints of users move Pods too, and one toleration is not enough for two taints.
+    // User taints also evict, and each needs a toleration.
     let added = at(0).to_string();
     let two = json!([{"key": "a", "effect": "NoExecute", "timeAdded": added}, {"key": "b", "value": "x", "effect": "NoExecute", "timeAdded": added}]);
     for (tolerations, evicted) in [
@@ -174,27 +175,27 @@ fn tolerations_say_when_a_pod_leaves() {
         (json!([{"key": "a", "operator": "Exists"}, {"key": "b", "value": "x"}]), false),
         (json!([{"key": "a", "operator": "Exists"}, {"key": "b", "value": "y"}]), true),
     ] {
-        let plan = reconcile(&[seen(node("n", "True", two.clone()), 0, vec![pod("Running", tolerations)])], SILENCE, None, at(0));
+        let plan = reconcile(&[observed(node("n", "True", two.clone()), 0, vec![pod("Running", tolerations)])], DEFAULT_GRACE_PERIOD, None, at(0));
         assert_eq!(!plan.steps.is_empty(), evicted);
     }
     // A taint without a time gets one, and counts from then on.
     let undated = reconcile(
-        &[seen(node("n", "True", json!([{"key": "a", "effect": "NoExecute"}])), 0, vec![pod("Running", json!([]))])],
-        SILENCE,
+        &[observed(node("n", "True", json!([{"key": "a", "effect": "NoExecute"}])), 0, vec![pod("Running", json!([]))])],
+        DEFAULT_GRACE_PERIOD,
         None,
         at(7),
     );
-    assert_eq!(texts(&undated), ["n [a:NoExecute]"]);
-    assert!(matches!(&undated.steps[0], Step::Taints { taints, given_up: false, .. } if taints[0].time_added == Some(Time(at(7)))));
+    assert_eq!(describe(&undated), ["n [a:NoExecute]"]);
+    assert!(matches!(&undated.steps[0], Step::Taints { taints, starts_eviction: false, .. } if taints[0].time_added == Some(Time(at(7)))));
 }
 
-/// The machine-wide protection: a controller that hears nobody gives nobody up, and nodes are given up one after the other.
+/// Nodes are tainted one at a time, and not at all during a full outage.
 #[test]
-fn mass_failures_are_taken_slowly() {
-    let lost = |name: &str| seen(node(name, "Unknown", json!([taint("unreachable", "NoSchedule", 0)])), 60, vec![]);
-    let well = |name: &str| seen(node(name, "True", json!([])), 0, vec![]);
+fn rate_limits_mass_failures() {
+    let lost = |name: &str| observed(node(name, "Unknown", json!([taint("unreachable", "NoSchedule", 0)])), 60, vec![]);
+    let healthy = |name: &str| observed(node(name, "True", json!([])), 0, vec![]);
     let names: Vec<String> = (0..60).map(|number| format!("n{number}")).collect();
-    // (lost, well, seconds since the last loss, nodes given up, look again)
+    // (lost, healthy, seconds since the last eviction, nodes tainted, requeue)
     let rows = [
         (1, 1, None, 1, None),
         (2, 1, None, 1, Some(10)),
@@ -207,21 +208,21 @@ fn mass_failures_are_taken_slowly() {
         (3, 3, None, 1, Some(10)),
         (40, 20, None, 1, Some(100)),
     ];
-    for (lost_count, well_count, since, expected, again) in rows {
-        let mut all: Vec<Seen> = names[..lost_count].iter().map(|name| lost(name)).collect();
-        all.extend(names[lost_count..lost_count + well_count].iter().map(|name| well(name)));
-        let plan = reconcile(&all, SILENCE, since.map(|seconds: i64| at(1000 - seconds)), at(1000));
+    for (lost_count, healthy_count, since, expected, requeue_at) in rows {
+        let mut all: Vec<ObservedNode> = names[..lost_count].iter().map(|name| lost(name)).collect();
+        all.extend(names[lost_count..lost_count + healthy_count].iter().map(|name| healthy(name)));
+        let plan = reconcile(&all, DEFAULT_GRACE_PERIOD, since.map(|seconds: i64| at(1000 - seconds)), at(1000));
         assert_eq!(
-            plan.steps.iter().filter(|step| matches!(step, Step::Taints { given_up: true, .. })).count(),
+            plan.steps.iter().filter(|step| matches!(step, Step::Taints { starts_eviction: true, .. })).count(),
             expected,
-            "{lost_count} {well_count} {since:?}"
+            "{lost_count} {healthy_count} {since:?}"
         );
-        assert_eq!(plan.again, again.map(|seconds| at(1000 + seconds)), "{lost_count} {well_count} {since:?}");
+        assert_eq!(plan.requeue_at, requeue_at.map(|seconds| at(1000 + seconds)), "{lost_count} {healthy_count} {since:?}");
     }
-    // With the last of the others gone too, Pods stay where they are.
-    let given_up = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
-    let plan = reconcile(&[seen(node("n", "Unknown", given_up), 60, vec![])], SILENCE, None, at(1000));
-    assert_eq!(texts(&plan), ["n [unreachable:NoSchedule]"]);
+    // A full outage removes existing `NoExecute` taints.
+    let eviction_taints = json!([taint("unreachable", "NoSchedule", 0), taint("unreachable", "NoExecute", 0)]);
+    let plan = reconcile(&[observed(node("n", "Unknown", eviction_taints), 60, vec![])], DEFAULT_GRACE_PERIOD, None, at(1000));
+    assert_eq!(describe(&plan), ["n [unreachable:NoSchedule]"]);
 }
 
 fn toleration() -> impl Strategy<Value = Toleration> {
@@ -232,62 +233,60 @@ fn toleration() -> impl Strategy<Value = Toleration> {
 }
 
 proptest! {
-    /// Applied plans leave nothing to do: taints and conditions that were written are not written again, and a Pod that is going is not
-    /// evicted again.
     #[test]
-    fn a_second_look_changes_nothing(
+    fn reconciliation_is_idempotent(
         nodes in prop::collection::vec((prop::sample::select(&["True", "False", "Unknown", ""][..]), 0i64..100, any::<bool>()), 1..6),
         tolerations in prop::collection::vec(toleration(), 0..4),
     ) {
-        let mut all: Vec<Seen> = nodes.iter().enumerate().map(|(number, (ready, silent, tainted))| {
+        let mut all: Vec<ObservedNode> = nodes.iter().enumerate().map(|(number, (ready, silent, tainted))| {
             let taints = if *tainted { json!([taint("unreachable", "NoExecute", 0)]) } else { json!([]) };
             let tolerations = serde_json::to_value(&tolerations).unwrap();
-            seen(node(&number.to_string(), ready, taints), *silent, vec![pod("Running", tolerations)])
+            observed(node(&number.to_string(), ready, taints), *silent, vec![pod("Running", tolerations)])
         }).collect();
-        // What waits for the budget is left over: time passes until all had their turn.
+        // Advance time until the rate limiter has admitted every node.
         let mut last = None;
         for round in 0i64..8 {
             let now = at(1000 + round * 100);
-            let plan = reconcile(&all, SILENCE, last, now);
+            let plan = reconcile(&all, DEFAULT_GRACE_PERIOD, last, now);
             for step in plan.steps {
                 match step {
                     Step::Conditions { node, conditions, .. } => {
-                        let seen = all.iter_mut().find(|seen| seen.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
-                        let status = Arc::make_mut(&mut seen.node).status.get_or_insert_default();
+                        let observed = all.iter_mut().find(|observed| observed.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
+                        let status = Arc::make_mut(&mut observed.node).status.get_or_insert_default();
                         let list = status.conditions.get_or_insert_default();
                         list.retain(|old| conditions.iter().all(|new| new.type_ != old.type_));
                         list.extend(conditions);
                     }
-                    Step::Taints { node, taints, given_up } => {
-                        let seen = all.iter_mut().find(|seen| seen.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
-                        Arc::make_mut(&mut seen.node).spec.get_or_insert_default().taints = Some(taints);
-                        if given_up {
+                    Step::Taints { node, taints, starts_eviction } => {
+                        let observed = all.iter_mut().find(|observed| observed.node.metadata.name.as_deref() == Some(&node.name)).unwrap();
+                        Arc::make_mut(&mut observed.node).spec.get_or_insert_default().taints = Some(taints);
+                        if starts_eviction {
                             last = Some(now);
                         }
                     }
                     Step::Evict(_) => {}
                 }
             }
-            for seen in &mut all {
-                let taints: Vec<Taint> = current(&seen.node).into_iter().filter(|taint| taint.effect == NO_EXECUTE).collect();
-                let leaving = !taints.is_empty() && leaves(&seen.pods[0], &taints, &taints, now).is_some_and(|at| at <= now);
-                if leaving {
-                    Arc::make_mut(&mut seen.pods[0]).metadata.deletion_timestamp = Some(Time(now));
+            for observed in &mut all {
+                let taints: Vec<Taint> = current_taints(&observed.node).into_iter().filter(|taint| taint.effect == NO_EXECUTE).collect();
+                let is_evicted = !taints.is_empty() && eviction_time(&observed.pods[0], &taints, &taints, now).is_some_and(|at| at <= now);
+                if is_evicted {
+                    Arc::make_mut(&mut observed.pods[0]).metadata.deletion_timestamp = Some(Time(now));
                 }
             }
         }
-        let plan = reconcile(&all, SILENCE, last, at(1700));
+        let plan = reconcile(&all, DEFAULT_GRACE_PERIOD, last, at(1700));
         prop_assert!(plan.steps.is_empty(), "{:?}", plan.steps);
     }
 }
 
 #[test]
-fn pressures_keep_further_pods_away() {
-    let pressed = |memory: &str, disk: &str, taints: Value| {
+fn pressure_conditions_add_no_schedule_taints() {
+    let steps_for = |memory: &str, disk: &str, taints: Value| {
         let condition = |type_: &str, status: &str| json!({"type": type_, "status": status});
         let conditions = json!([condition("Ready", "True"), condition("MemoryPressure", memory), condition("DiskPressure", disk)]);
         let node = json!({"metadata": {"name": "n", "uid": "n"}, "spec": {"taints": taints}, "status": {"conditions": conditions}});
-        texts(&reconcile(&[seen(Arc::new(piecework_codec::from_value(node).unwrap()), 0, vec![]), other()], SILENCE, None, at(0)))
+        describe(&reconcile(&[observed(Arc::new(piecework_codec::from_value(node).unwrap()), 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(0)))
     };
     let memory = || taint("memory-pressure", "NoSchedule", 0);
     let cases = [
@@ -298,20 +297,20 @@ fn pressures_keep_further_pods_away() {
         ("Unknown", "False", json!([memory(), taint("mine", "NoSchedule", 0)]), vec!["n [mine:NoSchedule]"]),
         ("False", "False", json!([taint("memory-pressure", "NoExecute", 0)]), vec![]),
     ];
-    for (memory, disk, taints, wanted) in cases {
-        assert_eq!(pressed(memory, disk, taints.clone()), wanted, "{memory} {disk} {taints}");
+    for (memory, disk, taints, expected) in cases {
+        assert_eq!(steps_for(memory, disk, taints.clone()), expected, "{memory} {disk} {taints}");
     }
 }
 
 #[test]
 fn a_cordoned_node_has_its_taint() {
-    let look = |cordoned: bool, taints: Value| {
+    let steps_for = |cordoned: bool, taints: Value| {
         let mut node = node("n", "True", taints);
         Arc::make_mut(&mut node).spec.as_mut().unwrap().unschedulable = Some(cordoned);
-        texts(&reconcile(&[seen(node, 0, vec![]), other()], SILENCE, None, at(0)))
+        describe(&reconcile(&[observed(node, 0, vec![]), healthy_node()], DEFAULT_GRACE_PERIOD, None, at(0)))
     };
-    let written = || json!([taint("unschedulable", "NoSchedule", 0)]);
-    assert_eq!(look(true, json!([])), ["n [unschedulable:NoSchedule]"]);
-    assert!(look(true, written()).is_empty());
-    assert_eq!(look(false, written()), ["n []"]);
+    let cordon_taint = || json!([taint("unschedulable", "NoSchedule", 0)]);
+    assert_eq!(steps_for(true, json!([])), ["n [unschedulable:NoSchedule]"]);
+    assert!(steps_for(true, cordon_taint()).is_empty());
+    assert_eq!(steps_for(false, cordon_taint()), ["n []"]);
 }

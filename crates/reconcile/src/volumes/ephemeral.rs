@@ -1,27 +1,26 @@
-//! The claims that a Pod's `ephemeral` volumes ask for (upstream's ephemeral volume controller, KEP-1698).
-//!
-//! In: a Pod. Out: claims that it owns, and that so go with it. Never: one for a Pod that is over or going.
+//! Builds the claims for a Pod's `ephemeral` volumes (upstream's ephemeral volume controller,
+//! KEP-1698). The Pod owns them, so they are deleted with it.
 
 use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, Pod},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
-use piecework_api::{pod::has_ended, volume_binding::claim_name};
+use piecework_api::{pod::has_terminated, volume_binding::claim_name};
 
 use crate::ownership;
 
-/// Those that there should be now.
+/// Returns the claims that should exist. A terminated or terminating Pod needs none.
 pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
-    let lives = pod.metadata.deletion_timestamp.is_none() && !has_ended(pod);
-    let volumes = pod.spec.iter().filter(|_| lives).flat_map(|spec| spec.volumes.iter().flatten());
+    let is_active = pod.metadata.deletion_timestamp.is_none() && !has_terminated(pod);
+    let volumes = pod.spec.iter().filter(|_| is_active).flat_map(|spec| spec.volumes.iter().flatten());
     let claims = volumes.filter_map(|volume| {
         let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
-        let given = template.metadata.clone().unwrap_or_default();
+        let template_meta = template.metadata.clone().unwrap_or_default();
         let metadata = ObjectMeta {
             name: claim_name(pod, volume),
             namespace: pod.metadata.namespace.clone(),
-            labels: given.labels,
-            annotations: given.annotations,
+            labels: template_meta.labels,
+            annotations: template_meta.annotations,
             // A claim stays until its Pod is gone, so the Pod must not wait for the claim.
             owner_references: Some(vec![OwnerReference { block_owner_deletion: None, ..ownership::controlled_by(pod) }]),
             ..ObjectMeta::default()
@@ -34,13 +33,13 @@ pub fn claims(pod: &Pod) -> Vec<PersistentVolumeClaim> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use piecework_api::volume_binding::not_made_for;
+    use piecework_api::volume_binding::ownership_error;
     use serde_json::json;
 
     use super::*;
 
     #[test]
-    fn a_pod_that_lives_has_a_claim_for_each_ephemeral_volume() {
+    fn active_pod_gets_claim_per_ephemeral_volume() {
         let pod = |uid: &str, phase: &str| -> Pod {
             let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"storageClassName": "fast"}});
             let volumes = json!([{"name": "x", "emptyDir": {}}, {"name": "scratch", "ephemeral": {"volumeClaimTemplate": template}}]);
@@ -50,12 +49,12 @@ mod tests {
             )
             .unwrap()
         };
-        let [claim] = &claims(&pod("1", "Pending"))[..] else { panic!("not one claim") };
-        let shown = serde_json::to_value(claim).unwrap();
-        assert_eq!((&shown["metadata"]["name"], &shown["metadata"]["labels"]), (&json!("p-scratch"), &json!({"a": "b"})));
-        assert_eq!(shown["spec"], json!({"storageClassName": "fast"}));
-        assert_eq!(not_made_for(claim, &pod("1", "Running")), None);
-        assert!(not_made_for(claim, &pod("2", "Pending")).is_some(), "a namesake does not get it");
+        let [claim] = &claims(&pod("1", "Pending"))[..] else { panic!("expected exactly one claim") };
+        let value = serde_json::to_value(claim).unwrap();
+        assert_eq!((&value["metadata"]["name"], &value["metadata"]["labels"]), (&json!("p-scratch"), &json!({"a": "b"})));
+        assert_eq!(value["spec"], json!({"storageClassName": "fast"}));
+        assert_eq!(ownership_error(claim, &pod("1", "Running")), None);
+        assert!(ownership_error(claim, &pod("2", "Pending")).is_some(), "a recreated Pod must not reuse the claim");
         assert!(claims(&pod("1", "Succeeded")).is_empty());
     }
 }

@@ -1,9 +1,9 @@
-//! Claims and volumes: which volume a claim gets, what is made for it, and what becomes of a volume whose claim has gone (upstream's
-//! PersistentVolume controller, and its protection of storage in use).
+//! Binds, provisions, reclaims and protects PersistentVolumes and their claims, like upstream's
+//! PersistentVolume and protection controllers.
 //!
-//! In: every claim, volume, class and node, and the Pods by the claims that they use. Out: at most one next step for each claim and
-//! each volume: what follows is decided when the step shows. Never: I/O; a step for data (`Erase`) that the shell may take without
-//! asking the API server whether the claim is really gone, because caches of different kinds are not of one moment.
+//! Each reconciliation yields at most one step per object, and the next follows once that is
+//! observed. Caches of different kinds are not mutually consistent, so the controller must confirm
+//! destructive steps with a live read.
 
 pub mod ephemeral;
 mod steps;
@@ -22,47 +22,48 @@ use serde_json::Value;
 use crate::ownership::ObjectRef;
 pub use steps::reservation;
 
-/// The class that is there from the start.
+/// The name of the built-in StorageClass.
 pub const DEFAULT_CLASS: &str = "local";
 /// Keeps a claim while Pods use it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// Keeps a volume while a claim is bound to it.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
-/// On a volume: what made it.
+/// The annotation that names a volume's provisioner.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// On a volume or claim: the binding was this controller's choice, so it may undo it.
+/// The annotation for a binding that this controller chose and may therefore undo.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 
-/// Which Pods use a claim.
+/// How Pods use a claim.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// A Pod on a node names it: the claim must stay, even when that Pod has ended (upstream's rule).
-    pub held: bool,
-    /// A Pod that has not ended names it.
-    pub wanted: bool,
-    /// The node of such a Pod: what it mounts must stay.
+    /// A scheduled Pod references it. This blocks deletion even after the Pod terminates, as
+    /// upstream does.
+    pub has_scheduled_pod: bool,
+    /// A non-terminated Pod references it.
+    pub has_active_pod: bool,
+    /// The node of such a Pod.
     pub node: Option<String>,
-    /// Names of such Pods for which no node was found.
+    /// Names of such Pods that could not be scheduled.
     pub waiting: Vec<String>,
 }
 
-/// Everything that a decision may look at.
-pub struct World<'a> {
+/// The cached objects that reconciliation reads.
+pub struct StorageSnapshot<'a> {
     pub claims: &'a [Arc<PersistentVolumeClaim>],
     pub volumes: &'a [Arc<PersistentVolume>],
     pub classes: &'a [Arc<StorageClass>],
     pub nodes: &'a [Arc<Node>],
-    /// The node where `PROVISIONER` makes directories now; None: it makes none.
+    /// The node on which `PROVISIONER` currently creates directories, if any.
     pub host: Option<&'a str>,
     /// By namespace and name of the claim; a claim without an entry is not used.
     pub usage: &'a BTreeMap<(String, String), Usage>,
 }
 
-/// One step.
+/// An action on a claim or volume.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
-    /// Merge patch of a volume or a claim, as it was seen.
+    /// Applies a merge patch, conditional on the observed version.
     PatchVolume {
         volume: ObjectRef,
         patch: Value,
@@ -71,7 +72,7 @@ pub enum Step {
         claim: ObjectRef,
         patch: Value,
     },
-    /// If really no Pod uses the claim: this merge patch, which takes its protection away.
+    /// Removes the protection finalizer after confirming that no Pod uses the claim.
     Unprotect {
         claim: ObjectRef,
         patch: Value,
@@ -85,25 +86,26 @@ pub enum Step {
         claim: ObjectRef,
         status: Value,
     },
-    /// Make a directory named after the volume and create the volume with its path.
+    /// Creates a directory named after the volume, then the volume with that path.
     Provision {
         claim: ObjectRef,
         volume: Box<PersistentVolume>,
     },
-    /// If the claim `of` is really gone: remove the directory, then the volume with its protection.
+    /// Deletes the directory, the volume and its finalizer, after confirming that `claim_ref` is
+    /// gone.
     Erase {
         volume: ObjectRef,
         path: String,
-        of: ObjectReference,
+        claim_ref: ObjectReference,
     },
-    /// If the claim `of` is really gone: this status.
+    /// Writes this status after confirming that `claim_ref` is gone.
     Release {
         volume: ObjectRef,
         status: Value,
-        of: ObjectReference,
+        claim_ref: ObjectReference,
     },
-    /// An Event about a claim; once for each text.
-    Tell {
+    /// Emits an Event on a claim, once per message.
+    EmitEvent {
         claim: ObjectRef,
         warning: bool,
         reason: &'static str,
@@ -111,18 +113,18 @@ pub enum Step {
     },
 }
 
-/// What to do now.
-pub fn reconcile(world: &World<'_>) -> Vec<Step> {
-    let index = Index::of(world);
-    let mut taken = std::collections::BTreeSet::new();
+/// Returns the next step for each claim and volume that needs one.
+pub fn reconcile(snapshot: &StorageSnapshot<'_>) -> Vec<Step> {
+    let index = Index::new(snapshot);
+    let mut reserved = std::collections::BTreeSet::new();
     let mut steps: Vec<Step> = Vec::new();
     // The oldest claim chooses first.
-    let mut claims: Vec<&PersistentVolumeClaim> = world.claims.iter().map(AsRef::as_ref).collect();
+    let mut claims: Vec<&PersistentVolumeClaim> = snapshot.claims.iter().map(AsRef::as_ref).collect();
     claims.sort_by_key(|claim| (claim.metadata.creation_timestamp.clone(), claim.metadata.namespace.clone(), claim.metadata.name.clone()));
     for claim in claims {
-        steps.extend(steps::claim(claim, world, &index, &mut taken));
+        steps.extend(steps::reconcile_claim(claim, snapshot, &index, &mut reserved));
     }
-    steps.extend(world.volumes.iter().filter_map(|volume| steps::volume(volume, world, &index)));
+    steps.extend(snapshot.volumes.iter().filter_map(|volume| steps::reconcile_volume(volume, snapshot, &index)));
     steps
 }
 
@@ -133,13 +135,13 @@ struct Index<'a> {
 }
 
 impl<'a> Index<'a> {
-    fn of(world: &World<'a>) -> Self {
+    fn new(snapshot: &StorageSnapshot<'a>) -> Self {
         let id = |claim: &'a PersistentVolumeClaim| {
             (claim.metadata.namespace.as_deref().unwrap_or_default(), claim.metadata.name.as_deref().unwrap_or_default())
         };
         Index {
-            claims: world.claims.iter().map(|claim| (id(claim), &**claim)).collect(),
-            volumes: world.volumes.iter().map(|volume| (volume.metadata.name.as_deref().unwrap_or_default(), &**volume)).collect(),
+            claims: snapshot.claims.iter().map(|claim| (id(claim), &**claim)).collect(),
+            volumes: snapshot.volumes.iter().map(|volume| (volume.metadata.name.as_deref().unwrap_or_default(), &**volume)).collect(),
         }
     }
 }

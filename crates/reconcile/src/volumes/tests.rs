@@ -1,4 +1,4 @@
-//! Claims and volumes taken step by step until nothing is left to do. In: worlds. Never: anything but assertions.
+//! Tests that reconcile claims and volumes to a steady state.
 #![allow(clippy::unwrap_used)]
 
 use piecework_api::volume_binding::{NO_PROVISIONER, SELECTED_NODE};
@@ -6,14 +6,14 @@ use serde_json::json;
 
 use super::*;
 
-/// A small API server: applies steps as the real one would.
+/// A model API server that applies steps.
 #[derive(Default)]
 struct Cluster {
     claims: Vec<Value>,
     volumes: Vec<Value>,
     classes: Vec<Value>,
     usage: BTreeMap<(String, String), Usage>,
-    told: Vec<String>,
+    events: Vec<String>,
     erased: Vec<String>,
 }
 
@@ -36,18 +36,18 @@ fn class(name: &str, provisioner: &str, mode: &str) -> Value {
     json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode, "reclaimPolicy": "Delete"})
 }
 
-fn merge(into: &mut Value, more: &Value) {
-    match (into, more) {
-        (Value::Object(into), Value::Object(more)) => {
-            for (key, value) in more {
+fn merge(target: &mut Value, patch: &Value) {
+    match (target, patch) {
+        (Value::Object(target), Value::Object(patch)) => {
+            for (key, value) in patch {
                 if value.is_null() {
-                    into.remove(key);
+                    target.remove(key);
                 } else {
-                    merge(into.entry(key.clone()).or_insert(Value::Null), value);
+                    merge(target.entry(key.clone()).or_insert(Value::Null), value);
                 }
             }
         }
-        (into, more) => *into = more.clone(),
+        (target, patch) => *target = patch.clone(),
     }
 }
 
@@ -66,21 +66,21 @@ impl Cluster {
                 Arc::new(piecework_codec::from_value(node).unwrap())
             };
             let nodes: [Arc<Node>; 2] = [node("a"), node("b")];
-            let world = World { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host: Some("b"), usage: &self.usage };
-            let steps = reconcile(&world);
+            let snapshot = StorageSnapshot { claims: &claims, volumes: &volumes, classes: &classes, nodes: &nodes, host: Some("b"), usage: &self.usage };
+            let steps = reconcile(&snapshot);
             let mut changed = false;
             for step in steps {
-                changed |= self.take(step);
+                changed |= self.apply(step);
             }
             self.drop_deleted();
             if !changed {
                 return;
             }
         }
-        panic!("does not come to rest");
+        panic!("reconciliation did not converge");
     }
 
-    fn take(&mut self, step: Step) -> bool {
+    fn apply(&mut self, step: Step) -> bool {
         fn find<'a>(list: &'a mut [Value], name: &str) -> &'a mut Value {
             list.iter_mut().find(|object| object["metadata"]["name"] == name).unwrap()
         }
@@ -92,48 +92,48 @@ impl Cluster {
             }
             Step::ClaimStatus { claim, status } => merge(find(&mut self.claims, &claim.name), &json!({"status": status})),
             Step::Provision { volume, .. } => {
-                let mut made = serde_json::to_value(*volume).unwrap();
-                made["spec"]["hostPath"]["path"] = json!(format!("/data/{}", made["metadata"]["name"].as_str().unwrap()));
-                self.volumes.push(made);
+                let mut created = serde_json::to_value(*volume).unwrap();
+                created["spec"]["hostPath"]["path"] = json!(format!("/data/{}", created["metadata"]["name"].as_str().unwrap()));
+                self.volumes.push(created);
             }
             Step::Erase { volume, path, .. } => {
                 self.erased.push(path);
-                self.volumes.retain(|known| known["metadata"]["name"] != volume.name.as_str());
+                self.volumes.retain(|existing| existing["metadata"]["name"] != volume.name.as_str());
             }
-            Step::Tell { claim, reason, message, .. } => {
+            Step::EmitEvent { claim, reason, message, .. } => {
                 let text = format!("{} {reason}: {message}", claim.name);
-                if self.told.contains(&text) {
+                if self.events.contains(&text) {
                     return false;
                 }
-                self.told.push(text);
+                self.events.push(text);
             }
         }
         true
     }
 
     fn drop_deleted(&mut self) {
-        let stays = |object: &Value| {
+        let exists = |object: &Value| {
             object["metadata"]["deletionTimestamp"].is_null()
                 || object["metadata"]["finalizers"].as_array().is_some_and(|all| !all.is_empty())
         };
-        self.claims.retain(stays);
-        self.volumes.retain(stays);
+        self.claims.retain(exists);
+        self.volumes.retain(exists);
     }
 
     fn use_claim(&mut self, name: &str, mounted: bool) {
         let node = mounted.then(|| "a".to_owned());
         let waiting = if mounted { vec![] } else { vec!["p".into()] };
-        self.usage.insert(("n".into(), name.into()), Usage { held: mounted, wanted: true, node, waiting });
+        self.usage.insert(("n".into(), name.into()), Usage { has_scheduled_pod: mounted, has_active_pod: true, node, waiting });
     }
 
-    /// What the scheduler does when it has found a node for the claim's Pod.
-    fn pick(&mut self, name: &str, node: &str) {
+    /// Sets the selected-node annotation, as the scheduler does.
+    fn select_node(&mut self, name: &str, node: &str) {
         let claim = self.claims.iter_mut().find(|claim| claim["metadata"]["name"] == name).unwrap();
         claim["metadata"]["annotations"][SELECTED_NODE] = json!(node);
     }
 
     /// `claim=volume:phase …; volume:phase …`
-    fn shown(&self) -> String {
+    fn summary(&self) -> String {
         let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
         let claims = self.claims.iter().map(|claim| {
             format!("{}={}:{}", text(&claim["metadata"]["name"]), text(&claim["spec"]["volumeName"]), text(&claim["status"]["phase"]))
@@ -166,17 +166,17 @@ fn the_smallest_volume_that_fits_is_bound() {
         ..Cluster::default()
     };
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=right:Bound b=-:- c=classed:Bound d=-:-; huge:Available tiny:Available right:Bound classed:Bound");
-    assert!(cluster.told.contains(&"d FailedBinding: no persistent volumes available for this claim and no storage class is set".into()));
+    assert_eq!(cluster.summary(), "a=right:Bound b=-:- c=classed:Bound d=-:-; huge:Available tiny:Available right:Bound classed:Bound");
+    assert!(cluster.events.contains(&"d FailedBinding: no persistent volumes available for this claim and no storage class is set".into()));
     assert_eq!(cluster.claims[0]["status"]["capacity"]["storage"], "2Gi");
     cluster.volumes[0]["metadata"]["labels"] = json!({"kind": "fast"});
     cluster.settle();
-    assert!(cluster.shown().contains("b=huge:Bound"), "{}", cluster.shown());
+    assert!(cluster.summary().contains("b=huge:Bound"), "{}", cluster.summary());
 }
 
 #[test]
-fn names_given_by_people_count() {
-    let pointing = json!({"claimRef": {"namespace": "n", "name": "later"}});
+fn honors_explicit_bindings() {
+    let pre_bound = json!({"claimRef": {"namespace": "n", "name": "later"}});
     let mut cluster = Cluster {
         claims: vec![
             claim("wrong", json!({"volumeName": "small"})),
@@ -184,68 +184,68 @@ fn names_given_by_people_count() {
             claim("z", json!({"volumeName": "own"})),
             claim("none", json!({"volumeName": "absent"})),
         ],
-        volumes: vec![volume("small", "1Mi", json!({})), volume("own", "1Gi", json!({})), volume("kept", "1Gi", pointing)],
+        volumes: vec![volume("small", "1Mi", json!({})), volume("own", "1Gi", json!({})), volume("kept", "1Gi", pre_bound)],
         ..Cluster::default()
     };
     cluster.settle();
-    assert_eq!(cluster.shown(), "wrong=small:- right=own:Bound z=own:- none=absent:-; small:Available own:Bound kept:Available");
-    assert_eq!(cluster.told[0], "wrong VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small");
-    assert!(cluster.told.iter().any(|text| text == "z FailedBinding: volume \"own\" already bound to a different claim."));
+    assert_eq!(cluster.summary(), "wrong=small:- right=own:Bound z=own:- none=absent:-; small:Available own:Bound kept:Available");
+    assert_eq!(cluster.events[0], "wrong VolumeMismatch: Cannot bind to requested volume \"small\": requested PV is too small");
+    assert!(cluster.events.iter().any(|text| text == "z FailedBinding: volume \"own\" already bound to a different claim."));
     cluster.claims.push(claim("later", json!({})));
     cluster.settle();
-    assert!(cluster.shown().contains("later=kept:Bound"), "{}", cluster.shown());
+    assert!(cluster.summary().contains("later=kept:Bound"), "{}", cluster.summary());
 }
 
 #[test]
-fn directories_are_made_and_erased() {
-    for (mode, at_once) in [("Immediate", true), ("WaitForFirstConsumer", false)] {
+fn provisions_and_erases_directories() {
+    for (mode, binds_immediately) in [("Immediate", true), ("WaitForFirstConsumer", false)] {
         let mut cluster = Cluster {
             claims: vec![claim("a", json!({"storageClassName": "local"}))],
             classes: vec![class("local", PROVISIONER, mode)],
             ..Cluster::default()
         };
         cluster.settle();
-        assert_eq!(cluster.shown().contains("a=pvc-uid-a:Bound"), at_once, "{mode}: {}", cluster.shown());
+        assert_eq!(cluster.summary().contains("a=pvc-uid-a:Bound"), binds_immediately, "{mode}: {}", cluster.summary());
         cluster.use_claim("a", false);
         cluster.settle();
-        assert_eq!(cluster.shown().contains("a=pvc-uid-a:Bound"), at_once, "{mode}: {}", cluster.shown());
-        cluster.pick("a", "b");
+        assert_eq!(cluster.summary().contains("a=pvc-uid-a:Bound"), binds_immediately, "{mode}: {}", cluster.summary());
+        cluster.select_node("a", "b");
         cluster.settle();
-        assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
-        assert_eq!(cluster.volumes[0]["spec"]["hostPath"]["type"], "Directory", "a node that made it again would hide a loss");
+        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+        assert_eq!(cluster.volumes[0]["spec"]["hostPath"]["type"], "Directory", "recreating it would hide data loss");
         cluster.use_claim("a", true);
         delete(&mut cluster.claims[0]);
         cluster.settle();
-        assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod uses it");
-        cluster.usage.insert(("n".into(), "a".into()), Usage { held: true, ..Usage::default() });
+        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod uses it");
+        cluster.usage.insert(("n".into(), "a".into()), Usage { has_scheduled_pod: true, ..Usage::default() });
         cluster.settle();
-        assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a Pod that has ended names it");
+        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound", "a terminated Pod still references it");
         cluster.usage.clear();
         cluster.settle();
-        assert_eq!((cluster.shown().as_str(), cluster.erased.as_slice()), ("; ", &["/data/pvc-uid-a".to_owned()][..]));
+        assert_eq!((cluster.summary().as_str(), cluster.erased.as_slice()), ("; ", &["/data/pvc-uid-a".to_owned()][..]));
     }
 }
 
 #[test]
-fn directories_go_whichever_is_deleted_first() {
+fn erases_directory_when_volume_is_deleted_first() {
     // (node of the directory, whether it is removed)
     for (node, erased) in [("b", true), ("gone", false)] {
         let mut cluster = provisioned();
-        let here = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
+        let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
         merge(
             &mut cluster.volumes[0],
-            &json!({"metadata": {"finalizers": [VOLUME_PROTECTION]}, "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": here}}}}),
+            &json!({"metadata": {"finalizers": [VOLUME_PROTECTION]}, "spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}}),
         );
         delete(&mut cluster.volumes[0]);
         cluster.settle();
-        assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+        assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
         delete(&mut cluster.claims[0]);
         cluster.settle();
-        assert_eq!((cluster.shown().as_str(), !cluster.erased.is_empty()), ("; ", erased), "{node}");
+        assert_eq!((cluster.summary().as_str(), !cluster.erased.is_empty()), ("; ", erased), "{node}");
     }
 }
 
-/// A claim `a` with the directory that was made for it.
+/// Returns a cluster with a claim `a` bound to a provisioned volume.
 fn provisioned() -> Cluster {
     let (claims, classes) = (vec![claim("a", json!({"storageClassName": "local"}))], vec![class("local", PROVISIONER, "Immediate")]);
     let mut cluster = Cluster { claims, classes, ..Cluster::default() };
@@ -254,55 +254,55 @@ fn provisioned() -> Cluster {
 }
 
 #[test]
-fn a_volume_that_is_deleted_before_its_claim_names_it_is_bound() {
+fn binds_reserved_terminating_volume() {
     let mut cluster = provisioned();
     cluster.claims[0] = claim("a", json!({"storageClassName": "local"}));
     cluster.volumes[0]["metadata"]["finalizers"] = json!([VOLUME_PROTECTION]);
     delete(&mut cluster.volumes[0]);
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
+    assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound; pvc-uid-a:Bound");
 }
 
 #[test]
-fn a_copy_of_a_volume_does_not_take_its_directory_along() {
+fn reclaiming_copy_keeps_shared_directory() {
     let mut cluster = provisioned();
     let mut copy = cluster.volumes[0].clone();
     merge(&mut copy, &json!({"metadata": {"name": "copy"}, "spec": {"claimRef": {"name": "gone", "uid": "gone"}}}));
     cluster.volumes.push(copy);
     cluster.settle();
-    assert_eq!((cluster.shown().as_str(), cluster.erased.len()), ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0));
+    assert_eq!((cluster.summary().as_str(), cluster.erased.len()), ("a=pvc-uid-a:Bound; pvc-uid-a:Bound copy:Failed", 0));
 }
 
 #[test]
-fn directories_are_made_for_pods_of_that_machine_only() {
+fn provisions_only_on_provisioner_node() {
     let mut cluster = Cluster {
         claims: vec![claim("a", json!({"storageClassName": "local"}))],
         classes: vec![class("local", PROVISIONER, "WaitForFirstConsumer")],
         ..Cluster::default()
     };
     cluster.use_claim("a", false);
-    cluster.pick("a", "a");
+    cluster.select_node("a", "a");
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=-:-; ");
+    assert_eq!(cluster.summary(), "a=-:-; ");
     assert!(cluster.claims[0]["metadata"]["annotations"][SELECTED_NODE].is_null(), "the scheduler picks again");
 }
 
 #[test]
-fn a_default_class_is_for_older_claims_too() {
+fn assigns_default_class_retroactively() {
     let mut cluster = Cluster { claims: vec![claim("a", json!({})), claim("b", json!({"storageClassName": ""}))], ..Cluster::default() };
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=-:- b=-:-; ");
+    assert_eq!(cluster.summary(), "a=-:- b=-:-; ");
     let mut default = class("late", PROVISIONER, "Immediate");
     default["metadata"]["annotations"] = json!({"storageclass.kubernetes.io/is-default-class": "true"});
     cluster.classes.push(default);
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=pvc-uid-a:Bound b=-:-; pvc-uid-a:Bound");
+    assert_eq!(cluster.summary(), "a=pvc-uid-a:Bound b=-:-; pvc-uid-a:Bound");
     assert_eq!(cluster.claims[0]["spec"]["storageClassName"], "late");
 }
 
-/// Left to itself, the first claim would take the volume that only the other can use.
+/// Without the reservations, the first claim would take the only volume that fits the second.
 #[test]
-fn what_the_scheduler_set_aside_is_bound() {
+fn binds_volumes_reserved_by_scheduler() {
     let both = json!(["ReadWriteOnce", "ReadWriteMany"]);
     let mut cluster = Cluster {
         claims: vec![
@@ -317,20 +317,20 @@ fn what_the_scheduler_set_aside_is_bound() {
         ..Cluster::default()
     };
     for (claim, volume) in [(0, 1), (1, 0)] {
-        let (of, seen) = (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
-        let patch = reservation(&piecework_codec::from_value(of).unwrap(), &piecework_codec::from_value(seen).unwrap(), true);
+        let (claim_json, volume_json) = (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
+        let patch = reservation(&piecework_codec::from_value(claim_json).unwrap(), &piecework_codec::from_value(volume_json).unwrap(), true);
         merge(&mut cluster.volumes[volume], &patch);
     }
-    // The scheduler has not come to say on which node.
+    // The scheduler has not set the selected node yet.
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=y:Bound b=x:Bound; x:Bound y:Bound");
+    assert_eq!(cluster.summary(), "a=y:Bound b=x:Bound; x:Bound y:Bound");
 }
 
 #[test]
-fn a_volume_is_where_the_pod_is() {
+fn binds_volume_on_selected_node() {
     let on = |node: &str| {
-        let here = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
-        json!({"storageClassName": "disks", "nodeAffinity": {"required": {"nodeSelectorTerms": here}}})
+        let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}]);
+        json!({"storageClassName": "disks", "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}})
     };
     let mut cluster = Cluster {
         claims: vec![claim("first", json!({"storageClassName": "disks"})), claim("second", json!({"storageClassName": "disks"}))],
@@ -340,25 +340,25 @@ fn a_volume_is_where_the_pod_is() {
     };
     cluster.use_claim("first", false);
     cluster.settle();
-    assert_eq!(cluster.shown(), "first=-:- second=-:-; on-a:Available on-b:Available", "nobody knows where the Pod will be");
-    cluster.pick("first", "b");
+    assert_eq!(cluster.summary(), "first=-:- second=-:-; on-a:Available on-b:Available", "no node is selected yet");
+    cluster.select_node("first", "b");
     cluster.settle();
-    assert_eq!(cluster.shown(), "first=on-b:Bound second=-:-; on-a:Available on-b:Bound");
-    // Two were promised the same volume: the scheduler has to pick again.
-    cluster.pick("second", "b");
+    assert_eq!(cluster.summary(), "first=on-b:Bound second=-:-; on-a:Available on-b:Bound");
+    // The only volume on this node is taken, so the scheduler must select again.
+    cluster.select_node("second", "b");
     cluster.settle();
     assert!(cluster.claims[1]["metadata"]["annotations"][SELECTED_NODE].is_null());
-    // The same where a node is gone, and somebody may bring a Pod to a node by hand.
-    cluster.pick("second", "gone");
+    // A missing node is cleared too. A manually assigned Pod then determines the node.
+    cluster.select_node("second", "gone");
     cluster.settle();
     assert!(cluster.claims[1]["metadata"]["annotations"][SELECTED_NODE].is_null());
     cluster.use_claim("second", true);
     cluster.settle();
-    assert_eq!(cluster.shown(), "first=on-b:Bound second=on-a:Bound; on-a:Bound on-b:Bound");
+    assert_eq!(cluster.summary(), "first=on-b:Bound second=on-a:Bound; on-a:Bound on-b:Bound");
 }
 
 #[test]
-fn what_is_kept_and_what_cannot_be_made() {
+fn reports_provisioning_and_reclaim_failures() {
     let mut cluster = Cluster {
         claims: vec![
             claim("a", json!({})),
@@ -378,29 +378,29 @@ fn what_is_kept_and_what_cannot_be_made() {
     cluster.claims.push(claim("e", json!({"volumeName": "w"})));
     cluster.use_claim("f", false);
     cluster.settle();
-    assert!(cluster.shown().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"), "{}", cluster.shown());
+    assert!(cluster.summary().starts_with("a=v:Bound b=-:- c=-:- d=-:- f=-:- e=w:Bound"), "{}", cluster.summary());
     for part in [
         "b ProvisioningFailed: no volume plugin matched name: kubernetes.io/no-provisioner",
         "c ProvisioningFailed: storageclass.storage.k8s.io \"absent\" not found",
         "d ExternalProvisioning: Waiting for a volume",
         "f WaitForPodScheduled: waiting for pod p to be scheduled",
     ] {
-        assert!(cluster.told.iter().any(|text| text.starts_with(part)), "{part}: {:?}", cluster.told);
+        assert!(cluster.events.iter().any(|text| text.starts_with(part)), "{part}: {:?}", cluster.events);
     }
     delete(&mut cluster.volumes[0]);
     cluster.settle();
     assert_eq!(cluster.volumes.len(), 2, "a bound volume is protected");
     cluster.claims.clear();
     cluster.settle();
-    assert_eq!(cluster.shown(), "; w:Failed", "nobody made w, so nobody deletes it");
+    assert_eq!(cluster.summary(), "; w:Failed", "a static volume must not be deleted");
     assert!(cluster.erased.is_empty());
 }
 
 #[test]
-fn a_claim_whose_volume_went_is_lost() {
+fn claim_is_lost_when_volume_disappears() {
     let mut cluster = Cluster { claims: vec![claim("a", json!({}))], volumes: vec![volume("v", "1Gi", json!({}))], ..Cluster::default() };
     cluster.settle();
     cluster.volumes.clear();
     cluster.settle();
-    assert_eq!(cluster.shown(), "a=v:Lost; ");
+    assert_eq!(cluster.summary(), "a=v:Lost; ");
 }

@@ -1,6 +1,5 @@
-//! The shim alone, for this crate's tests: the real binary dispatches to the same code.
-//!
-//! In: `shim container DIR`. Out: the exit code of the shim. Never: starts a thread.
+//! A standalone shim binary for this crate's tests, running the same code as the main binary. It
+//! must stay single-threaded.
 
 fn main() {
     match piecework_runtime::shim::dispatch(&std::env::args_os().collect::<Vec<_>>()) {

@@ -1,27 +1,24 @@
-//! Specifications as the Container Runtime Interface has them. Pure.
-//!
-//! In: `SandboxSpec`, `ContainerSpec`, host paths that were prepared. Out: messages; for what the interface cannot say, an error that names
-//! it.
-//! Never: leaves a wish of the specification out in silence.
+//! Converts `SandboxSpec` and `ContainerSpec` to CRI messages. Settings that CRI cannot express are
+//! reported as errors.
 
 use std::path::Path;
 
 use super::proto::{self, StringMap};
 use crate::{ContainerSpec, Error, Propagation, SandboxSpec, Seccomp, linux::cgroup::CPU_PERIOD_MICROS, shim::confinement};
 
-/// Which data directory a sandbox or container belongs to.
+/// The label that identifies the owning data directory.
 pub const ROOT: &str = "piecework.dev/root";
-/// The id by which the node agent knows a container.
+/// The label with the node agent's container ID.
 pub const ID: &str = "piecework.dev/id";
-/// The image's name, as the Pod has it.
+/// The annotation with the image name from the Pod spec.
 pub const IMAGE: &str = "piecework.dev/image";
-/// There if the container has a terminal: whoever attaches has to say the same.
+/// The annotation that marks a container with a TTY. Attach requests must match it.
 pub const TERMINAL: &str = "piecework.dev/terminal";
-/// The sandbox's specification, for containers that a later agent starts.
+/// The annotation with the serialized `SandboxSpec`, used after an agent restart.
 pub const SPECIFICATION: &str = "piecework.dev/sandbox";
-/// What tools such as crictl look for.
+/// The labels expected by tools such as crictl.
 const POD_LABELS: [&str; 3] = ["io.kubernetes.pod.name", "io.kubernetes.pod.namespace", POD_UID];
-/// The sandbox's id, as the node agent knows it.
+/// The label with the node agent's sandbox ID.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_LABEL: &str = "io.kubernetes.container.name";
 
@@ -41,23 +38,27 @@ fn namespaces(spec: &SandboxSpec) -> proto::NamespaceOption {
     proto::NamespaceOption { network: pick(!spec.own_network), pid, ipc: pick(spec.host_ipc), target_id: String::new() }
 }
 
-/// `target`: the container, in the runtime's own words, whose processes this one is to see.
-pub fn see_processes_of(config: &mut proto::ContainerConfig, target: String) {
+/// Makes the container join the PID namespace of the container with CRI ID `target`.
+pub fn join_pid_namespace(config: &mut proto::ContainerConfig, target: String) {
     let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     if let Some(namespaces) = security.and_then(|security| security.namespace_options.as_mut()) {
         (namespaces.pid, namespaces.target_id) = (proto::NamespaceMode::Target as i32, target);
     }
 }
 
-/// Whether this is a run of the same container that ended before the previous one: with `spec` begins a new one.
-pub fn is_outlived(container: &proto::Container, spec: &ContainerSpec) -> bool {
+/// Returns whether `container` is an exited attempt of `spec` older than the previous attempt.
+pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> bool {
     let earlier = |run: &proto::ContainerMetadata| run.name == spec.name && run.attempt.saturating_add(1) < spec.attempt;
     container.labels.get(POD_UID) == Some(&spec.sandbox)
         && container.metadata.as_ref().is_some_and(earlier)
         && ![proto::CONTAINER_CREATED, proto::CONTAINER_RUNNING].contains(&container.state)
 }
 
-/// `cgroup`: the Pod's, made already.
+/// Builds the sandbox configuration. The Pod's `cgroup` must already exist.
+///
+/// # Errors
+///
+/// Fails if `spec` cannot be serialized.
 pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<proto::PodSandboxConfig, Error> {
     let specification = serde_json::to_string(spec).map_err(|error| Error::Failed(error.to_string()))?;
     Ok(proto::PodSandboxConfig {
@@ -68,7 +69,7 @@ pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<proto::Po
             attempt: 0,
         }),
         hostname: if spec.own_network { spec.hostname.clone() } else { String::new() },
-        // Log files are named by whole paths.
+        // Container log paths are given relative to the root.
         log_directory: "/".into(),
         labels: labels(root, spec),
         annotations: [(SPECIFICATION.to_owned(), specification)].into(),
@@ -84,7 +85,13 @@ pub fn sandbox(root: &str, spec: &SandboxSpec, cgroup: &str) -> Result<proto::Po
     })
 }
 
-/// `extra`: mounts beside those of the specification, whose `sub_path` was resolved (`sources`, one for each mount).
+/// Builds the container configuration. `sources` has the resolved host path of each mount in
+/// `spec`, and `extra` has additional mounts.
+///
+/// # Errors
+///
+/// Returns [`Error::Unsupported`] for non-UTF-8 paths, rlimits and
+/// `supplementalGroupsPolicy: Strict`.
 pub fn container(
     root: &str,
     sandbox: &SandboxSpec,
@@ -135,42 +142,42 @@ pub fn container(
 }
 
 fn resources(spec: &ContainerSpec) -> proto::LinuxContainerResources {
-    let asked = &spec.resources;
-    let quota = asked.cpu_quota_micros.unwrap_or(0);
+    let requested = &spec.resources;
+    let quota = requested.cpu_quota_micros.unwrap_or(0);
     proto::LinuxContainerResources {
         cpu_period: if quota > 0 { CPU_PERIOD_MICROS as i64 } else { 0 },
         cpu_quota: quota,
-        cpu_shares: asked.cpu_shares.and_then(|shares| i64::try_from(shares).ok()).unwrap_or(0),
-        memory_limit_in_bytes: asked.memory_limit_bytes.unwrap_or(0),
-        oom_score_adj: asked.oom_score_adj.unwrap_or(0).into(),
+        cpu_shares: requested.cpu_shares.and_then(|shares| i64::try_from(shares).ok()).unwrap_or(0),
+        memory_limit_in_bytes: requested.memory_limit_bytes.unwrap_or(0),
+        oom_score_adj: requested.oom_score_adj.unwrap_or(0).into(),
     }
 }
 
 fn security(sandbox: &SandboxSpec, spec: &ContainerSpec) -> Result<proto::LinuxContainerSecurityContext, Error> {
     let security = &spec.security;
-    let plain = |names: &[String]| names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect();
+    let normalize = |names: &[String]| names.iter().map(|name| name.to_uppercase().trim_start_matches("CAP_").to_owned()).collect();
     let paths = |list: &[&str]| {
         if security.privileged || security.unmasked_proc { Vec::new() } else { list.iter().map(|path| (*path).to_owned()).collect() }
     };
     let (user, group) = spec.user.split_once(':').map_or((spec.user.as_str(), None), |(user, group)| (user, Some(group)));
-    // A name is the image's, and that interface has no place for it. The user's own group holds then, as with a kubelet.
+    // CRI has no field for a group name, so the user's primary group applies, as with the kubelet.
     let group = group.and_then(|group| group.parse::<i64>().ok());
-    // Before version 2 containerd passes over the field for it without a word.
-    if security.only_named_groups {
+    // containerd before version 2 silently ignores this setting.
+    if security.strict_groups {
         return Err(Error::Unsupported("supplementalGroupsPolicy Strict needs piecework's own runtime".into()));
     }
     let unconfined = || proto::SecurityProfile { profile_type: proto::ProfileType::Unconfined as i32, localhost_ref: String::new() };
-    let number = user.parse::<i64>().ok();
+    let uid = user.parse::<i64>().ok();
     let value = |value: Option<i64>| value.map(|value| proto::Int64Value { value });
     Ok(proto::LinuxContainerSecurityContext {
         capabilities: Some(proto::Capability {
-            add_capabilities: plain(&security.add_capabilities),
-            drop_capabilities: plain(&security.drop_capabilities),
+            add_capabilities: normalize(&security.add_capabilities),
+            drop_capabilities: normalize(&security.drop_capabilities),
         }),
         privileged: security.privileged,
         namespace_options: Some(namespaces(sandbox)),
-        run_as_user: value(number),
-        run_as_username: if number.is_none() { user.to_owned() } else { String::new() },
+        run_as_user: value(uid),
+        run_as_username: if uid.is_none() { user.to_owned() } else { String::new() },
         readonly_rootfs: security.read_only_root,
         supplemental_groups: spec.supplemental_groups.iter().copied().map(i64::from).collect(),
         no_new_privs: !security.allow_privilege_escalation,
@@ -207,19 +214,19 @@ mod tests {
             ("u", "d", 0, EXITED, false),
             ("v", "c", 0, EXITED, false),
         ];
-        for (pod, name, attempt, state, outlived) in rows {
+        for (pod, name, attempt, state, stale) in rows {
             let container = proto::Container {
                 metadata: Some(proto::ContainerMetadata { name: name.into(), attempt }),
                 state,
                 labels: [(POD_UID.to_owned(), pod.to_owned())].into(),
                 ..proto::Container::default()
             };
-            assert_eq!(is_outlived(&container, &spec), outlived, "{container:?}");
+            assert_eq!(is_stale_attempt(&container, &spec), stale, "{container:?}");
         }
     }
 
     #[test]
-    fn a_container_in_the_words_of_the_interface() {
+    fn converts_specs_to_cri() {
         let sandbox_spec =
             SandboxSpec { id: "u".into(), name: "p".into(), namespace: "n".into(), own_network: true, ..SandboxSpec::default() };
         let spec = ContainerSpec {
@@ -249,7 +256,7 @@ mod tests {
         let named_group = super::security(&sandbox_spec, &named_group).unwrap();
         assert!(named_group.run_as_username == "app" && named_group.run_as_group.is_none());
         let config = sandbox("r", &sandbox_spec, "/piecework/r/u").unwrap();
-        let again: SandboxSpec = serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
-        assert_eq!(again.name, "p");
+        let decoded: SandboxSpec = serde_json::from_str(&config.annotations[SPECIFICATION]).unwrap();
+        assert_eq!(decoded.name, "p");
     }
 }

@@ -1,6 +1,4 @@
-//! The images of a container runtime.
-//!
-//! In: references, credentials. Out: what a container needs to know of an image. Never: unpacks anything (the runtime does).
+//! Manages images through the CRI image service.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +7,7 @@ use serde::Deserialize;
 use super::{CriRuntime, proto};
 use crate::Error;
 
-/// An image that the container runtime has.
+/// An image stored by the container runtime.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RuntimeImage {
     /// `sha256:…` of the image's configuration.
@@ -23,24 +21,40 @@ pub struct RuntimeImage {
     pub working_dir: String,
     pub user: String,
     pub stop_signal: Option<String>,
-    /// It came from a registry, and the runtime does not need it itself.
-    pub dispensable: bool,
+    /// Whether it can be garbage collected: it was pulled from a registry and is not pinned.
+    pub is_collectable: bool,
 }
 
-/// Images that the container runtime keeps itself.
+/// Access to a container runtime's own image store.
 #[async_trait::async_trait]
 pub trait RuntimeImages: Send + Sync {
-    /// By reference or id; `None`: it is not there.
+    /// Looks up an image by reference or ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the runtime call fails or the image configuration is malformed.
     async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error>;
-    /// From its registry. Each user and password is tried, in this order, then none.
+    /// Pulls an image, trying each `(user, password)` in order and then anonymous access.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first attempt's error if all attempts fail.
     async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error>;
-    /// All of them.
+    /// Lists all images.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the runtime call fails.
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error>;
-    /// One that is not there is fine.
+    /// Removes an image if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the runtime call fails.
     async fn remove_image(&self, id: &str) -> Result<(), Error>;
 }
 
-/// The part of `ImageStatus`' verbose answer that matters.
+/// The relevant part of a verbose `ImageStatus` response.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Info {
@@ -64,12 +78,12 @@ struct Configuration {
     stop_signal: Option<String>,
 }
 
-fn described(image: proto::Image, info: &BTreeMap<String, String>) -> Result<RuntimeImage, Error> {
+fn parse_image(image: proto::Image, info: &BTreeMap<String, String>) -> Result<RuntimeImage, Error> {
     let unreadable = |error: serde_json::Error| Error::Failed(format!("the configuration of image {} cannot be read: {error}", image.id));
     let info: Info = info.get("info").map(|text| serde_json::from_str(text)).transpose().map_err(unreadable)?.unwrap_or_default();
     let config = info.image_spec.config;
     Ok(RuntimeImage {
-        dispensable: !image.pinned && !image.repo_digests.is_empty(),
+        is_collectable: !image.pinned && !image.repo_digests.is_empty(),
         references: image.repo_tags.into_iter().chain(image.repo_digests).collect(),
         id: image.id,
         size_bytes: image.size,
@@ -82,47 +96,47 @@ fn described(image: proto::Image, info: &BTreeMap<String, String>) -> Result<Run
     })
 }
 
-fn named(image: &str) -> Option<proto::ImageSpec> {
+fn image_spec(image: &str) -> Option<proto::ImageSpec> {
     Some(proto::ImageSpec { image: image.to_owned() })
 }
 
 #[async_trait::async_trait]
 impl RuntimeImages for CriRuntime {
     async fn image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error> {
-        let request = proto::ImageStatusRequest { image: named(reference), verbose: true };
-        let answer: proto::ImageStatusResponse = self.client.images("ImageStatus", request).await?;
-        answer.image.map(|image| described(image, &answer.info)).transpose()
+        let request = proto::ImageStatusRequest { image: image_spec(reference), verbose: true };
+        let response: proto::ImageStatusResponse = self.client.images("ImageStatus", request).await?;
+        response.image.map(|image| parse_image(image, &response.info)).transpose()
     }
 
     async fn pull_image(&self, reference: &str, credentials: &[(String, String)]) -> Result<RuntimeImage, Error> {
         // An empty user marks an OAuth 2 refresh token.
-        let tries = credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
+        let attempts = credentials.iter().cloned().map(|(username, secret)| match username.is_empty() {
             true => Some(proto::AuthConfig { identity_token: secret, ..Default::default() }),
             false => Some(proto::AuthConfig { username, password: secret, ..Default::default() }),
         });
-        let mut refused = None;
-        for auth in tries.chain([None]) {
-            let request = proto::PullImageRequest { image: named(reference), auth };
-            match self.client.patient().images::<_, proto::PullImageResponse>("PullImage", request).await {
+        let mut first_error = None;
+        for auth in attempts.chain([None]) {
+            let request = proto::PullImageRequest { image: image_spec(reference), auth };
+            match self.client.without_timeout().images::<_, proto::PullImageResponse>("PullImage", request).await {
                 Ok(pulled) => {
                     let id = pulled.image_ref;
-                    return self.image(&id).await?.ok_or_else(|| Error::Failed(format!("image {id} is gone again")));
+                    return self.image(&id).await?.ok_or_else(|| Error::Failed(format!("image {id} disappeared after it was pulled")));
                 }
-                // Of the image, not of a sandbox or a container.
-                Err(Error::NotFound(why)) => drop(refused.get_or_insert(Error::Failed(why))),
-                Err(error) => drop(refused.get_or_insert(error)),
+                // `NotFound` is reserved for sandboxes and containers.
+                Err(Error::NotFound(reason)) => drop(first_error.get_or_insert(Error::Failed(reason))),
+                Err(error) => drop(first_error.get_or_insert(error)),
             }
         }
-        Err(refused.unwrap_or_else(|| Error::NotFound(reference.to_owned())))
+        Err(first_error.unwrap_or_else(|| Error::NotFound(reference.to_owned())))
     }
 
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error> {
-        let answer: proto::ListImagesResponse = self.client.images("ListImages", proto::Empty {}).await?;
-        answer.images.into_iter().map(|image| described(image, &BTreeMap::new())).collect()
+        let response: proto::ListImagesResponse = self.client.images("ListImages", proto::Empty {}).await?;
+        response.images.into_iter().map(|image| parse_image(image, &BTreeMap::new())).collect()
     }
 
     async fn remove_image(&self, id: &str) -> Result<(), Error> {
-        self.client.images::<_, proto::Empty>("RemoveImage", proto::RemoveImageRequest { image: named(id) }).await.map(drop)
+        self.client.images::<_, proto::Empty>("RemoveImage", proto::RemoveImageRequest { image: image_spec(id) }).await.map(drop)
     }
 }
 
@@ -132,17 +146,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_runtime_tells_of_an_image() {
+    fn parses_image_status() {
         let text = r#"{"chainID":"sha256:2","imageSpec":{"architecture":"amd64","config":{"Env":["PATH=/bin"],"Cmd":["sh"],"User":"app","StopSignal":"SIGINT"}}}"#;
         let image =
             proto::Image { id: "sha256:1".into(), repo_tags: vec!["docker.io/library/a:1".into()], size: 7, ..proto::Image::default() };
-        let found = described(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())])).unwrap();
+        let found = parse_image(image.clone(), &BTreeMap::from([("info".to_owned(), text.to_owned())])).unwrap();
         assert_eq!(
             (found.id.as_str(), found.cmd, found.env, found.user.as_str()),
             ("sha256:1", vec!["sh".to_owned()], vec!["PATH=/bin".to_owned()], "app")
         );
         assert_eq!((found.stop_signal.as_deref(), found.entrypoint.len(), found.references.len()), (Some("SIGINT"), 0, 1));
-        assert_eq!(described(image.clone(), &BTreeMap::new()).unwrap().cmd.len(), 0);
-        assert!(described(image, &BTreeMap::from([("info".to_owned(), "{".to_owned())])).is_err());
+        assert_eq!(parse_image(image.clone(), &BTreeMap::new()).unwrap().cmd.len(), 0);
+        assert!(parse_image(image, &BTreeMap::from([("info".to_owned(), "{".to_owned())])).is_err());
     }
 }

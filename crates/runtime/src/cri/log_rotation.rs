@@ -1,7 +1,7 @@
-//! Rotates the logs of running containers: the interface leaves that to its caller.
+//! Rotates the logs of running containers, which CRI leaves to its caller.
 //!
-//! In: each list of containers. Out: rotated files, `ReopenContainerLog`. Never: holds up the listing; a second rotation while the runtime
-//! still writes to the file of the first.
+//! Rotation runs after each relist without blocking it. A log is not rotated again until the
+//! runtime has reopened it.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -17,20 +17,21 @@ use crate::{Error, error::Context as _, linux::blocking, log_rotation};
 
 struct Log {
     path: PathBuf,
-    /// The runtime is known to write to the file of this name. An earlier agent may have ended in the middle of a rotation.
+    /// Whether the runtime is known to write to `path`. A previous agent may have exited
+    /// mid-rotation.
     is_reopened: bool,
 }
 
-/// Ends with the listing.
+/// Rotates full logs after each relist, until the channel closes.
 pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>) {
     let mut logs = BTreeMap::new();
     while listed.changed().await.is_ok() {
         let states = Arc::clone(&listed.borrow_and_update());
         logs.retain(|id, _| states.contains_key(id));
         for (id, _) in states.iter().filter(|(_, state)| **state == proto::CONTAINER_RUNNING) {
-            // Mostly it has just ended.
+            // Errors usually mean that the container just exited.
             if let Err(error) = rotate(&client, id, &mut logs).await {
-                tracing::debug!(id, %error, "a log was not rotated; trying again");
+                tracing::debug!(id, %error, "failed to rotate container log; will retry");
             }
         }
     }
@@ -38,7 +39,7 @@ pub async fn rotate_all(client: Client, mut listed: watch::Receiver<Arc<States>>
 
 async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> Result<(), Error> {
     let log = match logs.entry(id.to_owned()) {
-        Entry::Occupied(known) => known.into_mut(),
+        Entry::Occupied(entry) => entry.into_mut(),
         Entry::Vacant(new) => new.insert(Log { path: client.container_status(id).await?.log_path.into(), is_reopened: false }),
     };
     let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
@@ -49,11 +50,11 @@ async fn rotate(client: &Client, id: &str, logs: &mut BTreeMap<String, Log>) -> 
     Ok(())
 }
 
-/// Out: whether the runtime has to open it again.
+/// Returns whether the runtime must reopen the log.
 fn rotate_if_full(path: &Path, is_reopened: bool) -> io::Result<bool> {
     match fs::metadata(path)?.len() {
         log_rotation::MAX_FILE_BYTES.. => log_rotation::rotate(path).map(|_| true),
-        0 if !is_reopened => Ok(!log_rotation::rotated(path)?.is_empty()),
+        0 if !is_reopened => Ok(!log_rotation::list_rotated(path)?.is_empty()),
         _ => Ok(false),
     }
 }
@@ -63,14 +64,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rotation_that_was_cut_off_is_finished() -> io::Result<()> {
+    fn completes_interrupted_rotation() -> io::Result<()> {
         let directory = tempfile::tempdir()?;
         let path = directory.path().join("0.log");
-        let written = fs::File::create(&path)?;
-        assert!(!rotate_if_full(&path, false)?, "nothing was printed yet");
-        written.set_len(log_rotation::MAX_FILE_BYTES)?;
+        let file = fs::File::create(&path)?;
+        assert!(!rotate_if_full(&path, false)?, "a new, empty log needs no reopening");
+        file.set_len(log_rotation::MAX_FILE_BYTES)?;
         assert!(rotate_if_full(&path, true)? && rotate_if_full(&path, false)? && !rotate_if_full(&path, true)?);
-        assert_eq!(log_rotation::rotated(&path)?, [1]);
+        assert_eq!(log_rotation::list_rotated(&path)?, [1]);
         Ok(())
     }
 }

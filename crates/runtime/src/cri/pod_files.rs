@@ -1,6 +1,7 @@
-//! What a Pod has on this machine beside what the container runtime keeps: its files below `/etc`, termination messages, parts of volumes.
+//! Host files of a CRI Pod: `/etc` files, termination messages and `subPath` bind mounts.
 //!
-//! In: specifications. Out: host paths to mount. Never: follows a link out of a volume (see `shim::sub_path`).
+//! A `subPath` always resolves inside its volume, even through symlinks (see
+//! `shim::rootfs::sub_path`).
 
 use std::{
     fs,
@@ -16,17 +17,17 @@ use piecework_fs::remove_tree;
 
 use crate::{ContainerSpec, Error, SandboxSpec, error::Context as _, linux, shim::rootfs::sub_path};
 
-/// Most bytes of a termination message (API reference, Container).
-const MESSAGE_BYTES: u64 = 4096;
+/// Maximum size of a termination message (API reference, Container).
+const MAX_MESSAGE_BYTES: u64 = 4096;
 const ETC: &str = "etc";
-const PARTS: &str = "parts";
+const SUB_PATHS: &str = "parts";
 
-/// The end of a file that a container may have made of any size.
-fn last_bytes(path: &Path) -> io::Result<Vec<u8>> {
+/// Reads the last `MAX_MESSAGE_BYTES` of a file whose size the container controls.
+fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
-    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(MESSAGE_BYTES)))?;
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(MAX_MESSAGE_BYTES)))?;
     let mut text = Vec::new();
-    file.take(MESSAGE_BYTES).read_to_end(&mut text)?;
+    file.take(MAX_MESSAGE_BYTES).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -46,21 +47,25 @@ fn check_recursive_read_only(volume: &crate::Mount) -> Result<(), Error> {
 }
 
 /// The directory of one sandbox.
-pub struct Files(pub PathBuf);
+pub struct PodFiles(pub PathBuf);
 
-impl Files {
-    /// Writes the files below `/etc`.
+impl PodFiles {
+    /// Writes the Pod's `/etc` files.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be written.
     pub fn write_etc(&self, spec: &SandboxSpec, address: Option<std::net::Ipv4Addr>) -> Result<(), Error> {
         let directory = self.0.join(ETC);
         let step = || format!("write {}", directory.display());
         fs::create_dir_all(&directory).context(step)?;
-        for file in linux::sandbox::etc(spec, address) {
+        for file in linux::sandbox::etc_files(spec, address) {
             fs::write(directory.join(file.target.trim_start_matches("/etc/")), file.content).context(step)?;
         }
         Ok(())
     }
 
-    /// Mounts of every container of the sandbox.
+    /// Returns the `/etc` mounts shared by all containers in the sandbox.
     fn etc_mounts(&self) -> Vec<proto::Mount> {
         let name = |name: &str| proto::Mount {
             container_path: format!("/etc/{name}"),
@@ -70,16 +75,21 @@ impl Files {
         ["hostname", "hosts", "resolv.conf"].map(name).into()
     }
 
-    fn message(&self, id: &str) -> PathBuf {
+    fn message_path(&self, id: &str) -> PathBuf {
         self.0.join(format!("{id}.message"))
     }
 
-    /// The mounts beside those of the specification. Blocks.
+    /// Creates the termination message file and returns the mounts to add to those in `spec`.
+    /// Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be created.
     pub fn prepare(&self, spec: &ContainerSpec) -> Result<Vec<proto::Mount>, Error> {
         let mut mounts = self.etc_mounts();
         if let Some(target) = &spec.termination_message_path {
-            let path = self.message(&spec.id);
-            let step = || format!("make {}", path.display());
+            let path = self.message_path(&spec.id);
+            let step = || format!("create {}", path.display());
             fs::write(&path, b"").context(step)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).context(step)?;
             mounts.push(proto::Mount { container_path: target.clone(), host_path: path.display().to_string(), ..proto::Mount::default() });
@@ -87,65 +97,78 @@ impl Files {
         Ok(mounts)
     }
 
-    /// Where each mount's source is, parts of volumes bound to a place of their own. Blocks.
-    pub fn sources(&self, spec: &ContainerSpec) -> Result<Vec<PathBuf>, Error> {
-        let part = |(index, mounted): (usize, &crate::Mount)| match &mounted.sub_path {
-            None => check_recursive_read_only(mounted).map(|()| mounted.source.clone()),
-            Some(below) => {
-                let place = self.0.join(PARTS).join(format!("{}-{index}", spec.id));
-                self.bind(&mounted.source, below, &place).context(|| format!("mount subPath {below:?} at {}", mounted.target))?;
-                Ok(place)
+    /// Returns the host path of each mount, bind-mounting each `subPath` to a private location.
+    /// Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a `subPath` cannot be mounted or `recursiveReadOnly` cannot be honored.
+    pub fn resolve_sources(&self, spec: &ContainerSpec) -> Result<Vec<PathBuf>, Error> {
+        let resolve = |(index, volume): (usize, &crate::Mount)| match &volume.sub_path {
+            None => check_recursive_read_only(volume).map(|()| volume.source.clone()),
+            Some(relative_path) => {
+                let mount_point = self.0.join(SUB_PATHS).join(format!("{}-{index}", spec.id));
+                self.bind(&volume.source, relative_path, &mount_point).context(|| format!("mount subPath {relative_path:?} at {}", volume.target))?;
+                Ok(mount_point)
             }
         };
-        spec.mounts.iter().enumerate().map(part).collect()
+        spec.mounts.iter().enumerate().map(resolve).collect()
     }
 
-    fn bind(&self, volume: &Path, below: &str, place: &Path) -> io::Result<()> {
-        let found = sub_path::open(volume, below)?;
-        let source = PathBuf::from(format!("/proc/self/fd/{}", found.as_raw_fd()));
-        fs::create_dir_all(self.0.join(PARTS))?;
-        let _ = umount2(place, MntFlags::MNT_DETACH);
+    fn bind(&self, volume: &Path, relative_path: &str, mount_point: &Path) -> io::Result<()> {
+        let source_fd = sub_path::open(volume, relative_path)?;
+        let source = PathBuf::from(format!("/proc/self/fd/{}", source_fd.as_raw_fd()));
+        fs::create_dir_all(self.0.join(SUB_PATHS))?;
+        let _ = umount2(mount_point, MntFlags::MNT_DETACH);
         if fs::metadata(&source)?.is_dir() {
-            fs::create_dir_all(place)?
+            fs::create_dir_all(mount_point)?
         } else {
-            drop(fs::File::create(place)?)
+            drop(fs::File::create(mount_point)?)
         }
-        mount(Some(&source), place, None::<&str>, MsFlags::MS_BIND, None::<&str>).map_err(Into::into)
+        mount(Some(&source), mount_point, None::<&str>, MsFlags::MS_BIND, None::<&str>).map_err(Into::into)
     }
 
-    /// What the container left as its last words.
+    /// Returns the container's termination message, or an empty string if there is none.
     pub fn termination_message(&self, id: &str) -> String {
-        String::from_utf8_lossy(&last_bytes(&self.message(id)).unwrap_or_default()).into_owned()
+        String::from_utf8_lossy(&read_tail(&self.message_path(id)).unwrap_or_default()).into_owned()
     }
 
-    /// Lets go of the parts of volumes whose names begin so.
-    fn release(&self, beginning: &str) -> io::Result<()> {
-        for place in fs::read_dir(self.0.join(PARTS)).into_iter().flatten().flatten() {
-            if !place.file_name().to_string_lossy().starts_with(beginning) {
+    /// Unmounts and removes the `subPath` mount points whose names start with `prefix`.
+    fn unmount_sub_paths(&self, prefix: &str) -> io::Result<()> {
+        for mount_point in fs::read_dir(self.0.join(SUB_PATHS)).into_iter().flatten().flatten() {
+            if !mount_point.file_name().to_string_lossy().starts_with(prefix) {
                 continue;
             }
-            match umount2(&place.path(), MntFlags::MNT_DETACH) {
-                Ok(()) | Err(nix::errno::Errno::EINVAL) => remove_tree(&place.path())?,
+            match umount2(&mount_point.path(), MntFlags::MNT_DETACH) {
+                Ok(()) | Err(nix::errno::Errno::EINVAL) => remove_tree(&mount_point.path())?,
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 
-    /// Removes what one container had that has ended. Blocks.
-    pub fn forget(&self, id: &str) -> Result<(), Error> {
-        let step = || format!("remove what {id} left");
-        self.release(&format!("{id}-")).context(step)?;
-        match fs::remove_file(self.message(id)) {
+    /// Removes the files and mounts of an exited container. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if unmounting or deleting fails.
+    pub fn remove_container(&self, id: &str) -> Result<(), Error> {
+        let step = || format!("remove the files of container {id}");
+        self.unmount_sub_paths(&format!("{id}-")).context(step)?;
+        match fs::remove_file(self.message_path(id)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(step),
             _ => Ok(()),
         }
     }
 
-    /// Removes everything, except what lies behind the mounts. Blocks.
+    /// Removes the directory, unmounting first so that volume contents are kept. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if unmounting or deleting fails.
     pub fn remove(&self) -> Result<(), Error> {
         let step = || format!("remove {}", self.0.display());
-        self.release("").context(step)?;
+        self.unmount_sub_paths("").context(step)?;
         match remove_tree(&self.0) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(step),
             _ => Ok(()),
@@ -159,12 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_of_any_size_is_read_from_its_end() {
+    fn reads_only_the_tail_of_a_large_message() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files(directory.path().to_owned());
+        let files = PodFiles(directory.path().to_owned());
         assert_eq!(files.termination_message("c"), "");
-        let mut file = fs::File::create(files.message("c")).unwrap();
-        // More than fits into memory; it takes no room on disk.
+        let mut file = fs::File::create(files.message_path("c")).unwrap();
+        // A sparse file larger than memory.
         file.seek(SeekFrom::Start(1 << 40)).unwrap();
         io::Write::write_all(&mut file, b"last words").unwrap();
         let text = files.termination_message("c");
@@ -176,7 +199,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let resolve = |source: &Path| {
             let volume = crate::Mount { source: source.into(), recursive_read_only: true, ..crate::Mount::default() };
-            Files(directory.path().into()).sources(&ContainerSpec { mounts: vec![volume], ..ContainerSpec::default() })
+            PodFiles(directory.path().into()).resolve_sources(&ContainerSpec { mounts: vec![volume], ..ContainerSpec::default() })
         };
         assert!(resolve(directory.path()).is_ok());
         assert!(resolve(Path::new("/")).unwrap_err().to_string().contains("recursiveReadOnly"));

@@ -1,24 +1,25 @@
-//! Whether a container runtime can run our Pods.
-//!
-//! In: its answer to a verbose `Status`. Out: why not, as the end of a sentence. Never: a request.
+//! Checks a CRI `Status` response for conditions that prevent running Pods.
 
 use serde_json::Value;
 
 use super::proto::StatusResponse;
 
-/// The conditions of the CRI itself. Runtimes have more, which only inform (`ContainerdHasNoDeprecationWarnings`).
+/// The conditions that the CRI defines. Others, such as `ContainerdHasNoDeprecationWarnings`, are
+/// informational.
 const REQUIRED: [&str; 2] = ["RuntimeReady", "NetworkReady"];
 
-pub fn obstacle(answer: &StatusResponse) -> Option<String> {
-    let mut conditions = answer.status.iter().flat_map(|status| &status.conditions);
+/// Returns why the runtime is unusable, phrased to follow "the container runtime".
+pub fn not_ready_reason(response: &StatusResponse) -> Option<String> {
+    let mut conditions = response.status.iter().flat_map(|status| &status.conditions);
     if let Some(missing) = conditions.find(|condition| !condition.status && REQUIRED.contains(&condition.r#type.as_str())) {
         return Some(format!("is not ready: {}: {}", missing.r#type, missing.message));
     }
-    // Our cgroups are paths, not slices of systemd: each sandbox would fail.
-    let config: Value = serde_json::from_str(answer.info.get("config")?).ok()?;
+    // Our cgroup parents are paths, not systemd slices, so every sandbox would fail with the
+    // systemd driver.
+    let config: Value = serde_json::from_str(response.info.get("config")?).ok()?;
     let default = &config["containerd"]["runtimes"][config["containerd"]["defaultRuntimeName"].as_str()?];
     (default["options"]["SystemdCgroup"] == true)
-        .then(|| "leaves cgroups to systemd: set `SystemdCgroup = false` in its configuration".into())
+        .then(|| "uses the systemd cgroup driver: set `SystemdCgroup = false` in its configuration".into())
 }
 
 #[cfg(test)]
@@ -27,20 +28,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_matters_is_an_obstacle() {
+    fn checks_required_conditions_and_cgroup_driver() {
         for (unmet, systemd, expected) in [
             ("ContainerdHasNoDeprecationWarnings", false, None),
             ("NetworkReady", false, Some("is not ready")),
-            ("Other", true, Some("leaves cgroups to systemd")),
+            ("Other", true, Some("uses the systemd cgroup driver")),
         ] {
             let runtimes = serde_json::json!({"runc": {"options": {"SystemdCgroup": systemd}}});
             let config = serde_json::json!({"containerd": {"defaultRuntimeName": "runc", "runtimes": runtimes}});
             let conditions = vec![RuntimeCondition { r#type: unmet.into(), ..RuntimeCondition::default() }];
-            let found = obstacle(&StatusResponse {
+            let reason = not_ready_reason(&StatusResponse {
                 status: Some(RuntimeStatus { conditions }),
                 info: [("config".into(), config.to_string())].into(),
             });
-            assert_eq!(found.as_deref().and_then(|found| found.split(':').next()), expected, "{unmet}");
+            assert_eq!(reason.as_deref().and_then(|reason| reason.split(':').next()), expected, "{unmet}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Services, names and the API server for Pods whose network the container runtime's own CNI plugins made: a second interface, to a bridge
-//! of this program.
+//! Connects CRI Pods to Services, DNS and the API server through a second interface on our bridge.
 //!
-//! In: a sandbox that is ready. Out: an interface in it, with an address that the sandbox's annotation remembers. Never: a change to the
-//! runtime's own network.
+//! The interface's address is stored in a sandbox annotation. The network that the runtime's CNI
+//! plugins set up is left unchanged.
 
 use std::{
     collections::BTreeMap,
@@ -16,77 +15,78 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
 
-use super::{CriRuntime, blocking, proto, uid_of};
+use super::{CriRuntime, blocking, proto, pod_uid};
 use crate::{
     Error, SandboxSpec,
     error::Context as _,
     linux::network::{HostNetlink, Link},
 };
 
-/// The address of a sandbox's second interface.
+/// The annotation that holds the address of a sandbox's second interface.
 pub const ADDRESS: &str = "piecework.dev/services-address";
 
-/// Those in use, by Pod.
+/// Returns the addresses in use, by Pod UID.
 pub fn addresses(sandboxes: &[proto::PodSandbox]) -> BTreeMap<String, Ipv4Addr> {
-    sandboxes.iter().filter_map(|sandbox| Some((uid_of(sandbox).to_owned(), address(&sandbox.annotations)?))).collect()
+    sandboxes.iter().filter_map(|sandbox| Some((pod_uid(sandbox).to_owned(), address(&sandbox.annotations)?))).collect()
 }
 
-/// The address that a sandbox was given, if any.
+/// Returns the address assigned to a sandbox, if any.
 fn address(annotations: &proto::StringMap) -> Option<Ipv4Addr> {
     annotations.get(ADDRESS)?.parse().ok()
 }
 
 impl CriRuntime {
-    /// An address for a Pod that has no sandbox, unless it uses the machine's network or nobody asked for Services.
-    pub(super) async fn reserve(&self, spec: &SandboxSpec) -> Result<Option<Ipv4Addr>, Error> {
+    /// Reserves an address for a Pod that has no sandbox yet. Returns `None` for host-network Pods
+    /// or if Services are disabled.
+    pub(super) async fn reserve_address(&self, spec: &SandboxSpec) -> Result<Option<Ipv4Addr>, Error> {
         if !spec.own_network {
             return Ok(None);
         }
-        self.release(&spec.id).await;
+        self.release_address(&spec.id).await;
         let network = Arc::clone(&self.network);
-        let address = blocking(move || network.leads_to_services().then(|| network.reserve(None)).transpose()).await?;
+        let address = blocking(move || network.has_services().then(|| network.reserve(None)).transpose()).await?;
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner).extend(address.map(|address| (spec.id.clone(), address)));
         Ok(address)
     }
 
-    async fn verbose(&self, sandbox: &str) -> Result<proto::PodSandboxStatusResponse, Error> {
+    async fn verbose_sandbox_status(&self, sandbox: &str) -> Result<proto::PodSandboxStatusResponse, Error> {
         let request = proto::PodSandboxStatusRequest { pod_sandbox_id: sandbox.to_owned(), verbose: true };
         self.client.runtime("PodSandboxStatus", request).await
     }
 
-    /// The file behind which a sandbox's network namespace is; `None` with the machine's network.
+    /// Returns the path of a sandbox's network namespace, or `None` for the host network.
     pub(super) async fn network_namespace(&self, sandbox: &str) -> Result<Option<PathBuf>, Error> {
-        Ok(network_namespace(&self.verbose(sandbox).await?.info))
+        Ok(network_namespace(&self.verbose_sandbox_status(sandbox).await?.info))
     }
 
-    /// Gives a sandbox the interface that its annotation speaks of. Idempotent.
-    pub(super) async fn link(&self, sandbox: &str) -> Result<(), Error> {
-        let answer = self.verbose(sandbox).await?;
-        let Some(address) = answer.status.and_then(|status| address(&status.annotations)) else { return Ok(()) };
-        let Some(namespace) = network_namespace(&answer.info) else {
-            tracing::warn!("a Pod reaches no Services: {} does not say where its network namespace is", self.version);
+    /// Adds the second interface to a sandbox, using the annotated address. Idempotent.
+    pub(super) async fn attach_service_network(&self, sandbox: &str) -> Result<(), Error> {
+        let response = self.verbose_sandbox_status(sandbox).await?;
+        let Some(address) = response.status.and_then(|status| address(&status.annotations)) else { return Ok(()) };
+        let Some(namespace) = network_namespace(&response.info) else {
+            tracing::warn!("Pod cannot reach Services: {} did not report its network namespace", self.version);
             return Ok(());
         };
         let network = Arc::clone(&self.network);
         blocking(move || {
-            // Also one that an earlier agent had reserved.
+            // The address may have been assigned before an agent restart.
             network.reserve(Some(address))?;
             let mut host = HostNetlink::open()?;
             let step = || format!("enter {}", namespace.display());
-            let inside = || {
+            let attach = || {
                 setns(File::open(&namespace).context(step)?.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
                 network.attach(Link::Services, address, &mut host)
             };
-            crate::namespace_scope::one_way(inside).context(step)?
+            crate::namespace_scope::run_in_thread(attach).context(step)?
         })
         .await
     }
 
-    /// The Pod's sandboxes are gone, and their interfaces with them.
-    pub(super) async fn release(&self, uid: &str) {
+    /// Releases a Pod's address after its sandboxes, and thus their interfaces, are removed.
+    pub(super) async fn release_address(&self, uid: &str) {
         let address = self.addresses.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
         let (Some(address), network) = (address, Arc::clone(&self.network)) else { return };
-        // Cannot fail but by a panic, which leaves at worst an address reserved.
+        // Fails only on a panic, which at worst leaks the address.
         let _ = blocking(move || {
             network.release(address);
             Ok(())
@@ -95,7 +95,7 @@ impl CriRuntime {
     }
 }
 
-/// Where containerd and CRI-O say it is, among much else that only a verbose answer has.
+/// Extracts the network namespace path from a verbose containerd or CRI-O status.
 fn network_namespace(info: &proto::StringMap) -> Option<PathBuf> {
     let info: Value = serde_json::from_str(info.get("info")?).ok()?;
     let namespaces = info["runtimeSpec"]["linux"]["namespaces"].as_array()?;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_network_namespace_in_a_verbose_answer() {
+    fn parses_network_namespace_from_verbose_status() {
         let text = r#"{"pid": 7, "runtimeSpec": {"linux": {"namespaces": [{"type": "pid"}, {"type": "network", "path": "/var/run/netns/cni-1"}]}}}"#;
         let info = |text: &str| [("info".to_owned(), text.to_owned())].into();
         assert_eq!(network_namespace(&info(text)), Some("/var/run/netns/cni-1".into()));

@@ -1,14 +1,13 @@
-//! Programs in a container that talk to somebody: the container runtime answers with an address, where it speaks what a kubelet speaks
-//! (SPDY/3.1).
+//! Exec and attach streams for CRI containers.
 //!
-//! In: that address, the streams that are wanted. Out: a `Process`. Never: another machine than this one; a program's input that ends
-//! before all of it was sent.
+//! The runtime returns the URL of a local server that speaks the kubelet's streaming protocol
+//! (SPDY/3.1). Stdin is closed only after all buffered input has been sent.
 
 use http::{Request, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use piecework_streaming::{
-    Call, Incoming, Outgoing, Streams, TerminalSize,
-    client::Sizes,
+    CommandClient, Incoming, Outgoing, StreamOptions, TerminalSize,
+    client::ResizeSender,
     negotiation::{SPDY, SPDY_COMMAND, STREAM_PROTOCOL_VERSION},
 };
 use tokio::{
@@ -20,59 +19,64 @@ use tokio::{
 use super::{client::Client, proto};
 use crate::{Error, Input, Output, Process, Terminal, error::Context as _};
 
-/// Bytes of one direction on their way.
+/// Buffer size per stream.
 const PIPE_BYTES: usize = 64 << 10;
 
-/// Joins what the runtime has prepared at `url`.
-pub async fn join(url: &str, wanted: Streams) -> Result<Process, Error> {
+/// Connects to the streaming session at `url`.
+///
+/// # Errors
+///
+/// Fails if the URL is invalid or the connection cannot be upgraded.
+pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error> {
     let socket = upgrade(url).await?;
-    let mut call = Call::open(socket, wanted).await;
-    let mut end = call.end;
+    let mut call = CommandClient::open(socket, streams).await;
+    let mut end = call.exit;
     Ok(Process {
-        stdin: call.stdin.take().map(input),
-        stdout: call.stdout.take().map(output),
-        stderr: call.stderr.take().map(output),
-        terminal: call.sizes.take().map(terminal),
+        stdin: call.stdin.take().map(forward_input),
+        stdout: call.stdout.take().map(forward_output),
+        stderr: call.stderr.take().map(forward_output),
+        terminal: call.resize.take().map(forward_resizes),
         exit: Box::pin(async move { end.exit_code().await.map_err(|error| Error::Failed(error.to_string())) }),
     })
 }
 
-/// A program whose output comes when it has ended: what probes and hooks need, without a connection for each.
-pub fn whole(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
-    let (client, request) = (client.patient(), proto::ExecSyncRequest { container_id, cmd });
+/// Runs a command with `ExecSync`, which returns the output on exit. Probes and hooks use this to
+/// avoid a connection per run.
+pub fn exec_sync(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
+    let (client, request) = (client.without_timeout(), proto::ExecSyncRequest { container_id, cmd });
     let (mut out, stdout) = duplex(PIPE_BYTES);
     let (mut err, stderr) = duplex(PIPE_BYTES);
-    let (mut ended, exit) = oneshot::channel();
+    let (mut exit_sender, exit) = oneshot::channel();
     tokio::spawn(async move {
         let result: Result<proto::ExecSyncResponse, Error> = tokio::select! {
             biased;
-            // Nobody waits any more: without the call the runtime ends the program.
-            () = ended.closed() => return,
+            // The caller is gone. Canceling the RPC makes the runtime kill the process.
+            () = exit_sender.closed() => return,
             result = client.runtime("ExecSync", request) => result,
         };
-        let answer = result.map(|answer| {
-            let proto::ExecSyncResponse { stdout, stderr, exit_code } = answer;
+        let response = result.map(|response| {
+            let proto::ExecSyncResponse { stdout, stderr, exit_code } = response;
             tokio::spawn(async move { out.write_all(&stdout).await });
             tokio::spawn(async move { err.write_all(&stderr).await });
             exit_code
         });
-        // Nobody may wait any more.
-        let _ = ended.send(answer);
+        // The receiver may have been dropped.
+        let _ = exit_sender.send(response);
     });
-    let exit = async move { exit.await.unwrap_or_else(|_| Err(Error::Failed("the program was given up".into()))) };
+    let exit = async move { exit.await.unwrap_or_else(|_| Err(Error::Failed("exec was canceled".into()))) };
     Process { stdin: None, stdout: Some(Box::new(stdout)), stderr: Some(Box::new(stderr)), terminal: None, exit: Box::pin(exit) }
 }
 
 async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, Error> {
-    let step = || "reach the container runtime's server for streams".to_owned();
-    let odd = |what: String| Error::Failed(format!("{}: {what}", step()));
-    let uri: Uri = url.parse().map_err(|_| odd(format!("{url:?} is no address")))?;
+    let step = || "connect to the container runtime's streaming server".to_owned();
+    let failure = |message: String| Error::Failed(format!("{}: {message}", step()));
+    let uri: Uri = url.parse().map_err(|_| failure(format!("invalid URL {url:?}")))?;
     let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-        return Err(odd(format!("{url:?} is not an http address of this machine")));
+        return Err(failure(format!("{url:?} is not a local http URL")));
     };
     let stream = TcpStream::connect(authority.as_str()).await.context(step)?;
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| odd(error.to_string()))?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| failure(error.to_string()))?;
     tokio::spawn(connection.with_upgrades());
     let request = Request::post(uri.path_and_query().map_or("/", |path| path.as_str()))
         .header(header::HOST, authority.as_str())
@@ -81,59 +85,59 @@ async fn upgrade(url: &str) -> Result<TokioIo<hyper::upgrade::Upgraded>, Error> 
         .header(STREAM_PROTOCOL_VERSION, SPDY_COMMAND)
         .header(header::CONTENT_LENGTH, 0)
         .body(String::new())
-        .map_err(|error| odd(error.to_string()))?;
-    let answer = sender.send_request(request).await.map_err(|error| odd(error.to_string()))?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Err(odd(format!("it answered {}", answer.status())));
+        .map_err(|error| failure(error.to_string()))?;
+    let response = sender.send_request(request).await.map_err(|error| failure(error.to_string()))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        return Err(failure(format!("unexpected status {}", response.status())));
     }
-    hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|error| odd(error.to_string()))
+    hyper::upgrade::on(response).await.map(TokioIo::new).map_err(|error| failure(error.to_string()))
 }
 
-fn input(to: Outgoing) -> Input {
-    let (ours, mut theirs) = duplex(PIPE_BYTES);
+fn forward_input(outgoing: Outgoing) -> Input {
+    let (caller_end, mut task_end) = duplex(PIPE_BYTES);
     tokio::spawn(async move {
         let mut buffer = Vec::with_capacity(PIPE_BYTES);
-        while theirs.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
-            if to.send(std::mem::replace(&mut buffer, Vec::with_capacity(PIPE_BYTES)).into()).await.is_err() {
+        while task_end.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
+            if outgoing.send(std::mem::replace(&mut buffer, Vec::with_capacity(PIPE_BYTES)).into()).await.is_err() {
                 return;
             }
         }
-        to.end().await;
+        outgoing.end().await;
     });
-    Box::new(ours)
+    Box::new(caller_end)
 }
 
-fn output(mut from: Incoming) -> Output {
-    let (ours, mut theirs) = duplex(PIPE_BYTES);
+fn forward_output(mut incoming: Incoming) -> Output {
+    let (caller_end, mut task_end) = duplex(PIPE_BYTES);
     tokio::spawn(async move {
-        while let Some(bytes) = from.recv().await {
-            // Nobody reads it any more: the rest is discarded by dropping `from`.
-            if theirs.write_all(&bytes).await.is_err() {
+        while let Some(bytes) = incoming.recv().await {
+            // If the reader is gone, dropping `incoming` discards the rest.
+            if task_end.write_all(&bytes).await.is_err() {
                 return;
             }
         }
     });
-    Box::new(ours)
+    Box::new(caller_end)
 }
 
-struct Size(watch::Sender<TerminalSize>);
+struct RemoteTerminal(watch::Sender<TerminalSize>);
 
-impl Terminal for Size {
+impl Terminal for RemoteTerminal {
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error> {
         self.0.send_replace(TerminalSize { width: columns, height: rows });
         Ok(())
     }
 }
 
-fn terminal(sizes: Sizes) -> Box<dyn Terminal> {
+fn forward_resizes(sizes: ResizeSender) -> Box<dyn Terminal> {
     let (size, mut changes) = watch::channel(TerminalSize { width: 0, height: 0 });
     tokio::spawn(async move {
         while changes.changed().await.is_ok() {
-            let now = *changes.borrow_and_update();
-            if sizes.send(now).await.is_err() {
+            let latest = *changes.borrow_and_update();
+            if sizes.send(latest).await.is_err() {
                 return;
             }
         }
     });
-    Box::new(Size(size))
+    Box::new(RemoteTerminal(size))
 }

@@ -1,7 +1,7 @@
-//! Containers on this Linux machine: shims, namespaces, cgroups, a bridge.
+//! The built-in Linux runtime, based on shims, namespaces, cgroups and a bridge.
 //!
-//! In: specifications from the node agent. Out: states and exits, all of which survive the agent.
-//! Never: keeps a fact only in memory; holds a lock while a container runs.
+//! All state is recorded in files, so containers and their exit statuses survive agent restarts.
+//! Locks are held only during individual operations.
 
 pub mod cgroup;
 pub mod cni;
@@ -27,9 +27,9 @@ use std::{
 
 use self::{
     cgroup::{Layout, shared::SharedCgroup},
-    containers::rootfs_pool::Roots,
+    containers::rootfs_pool::RootfsPool,
     network::Network,
-    sandbox::{Machine, trash::Trash},
+    sandbox::{HostContext, trash::Trash},
     shims::spawner::Spawner,
     state::{directories::Directories, intent_files::IntentFiles, locks::Locks},
 };
@@ -39,22 +39,23 @@ use crate::{
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
 };
 
-/// Where and with what to run.
+/// Options for [`LinuxRuntime::open`].
 #[derive(Debug, Clone)]
 pub struct LinuxOptions {
-    /// Everything is kept below; made with mode 0700 if missing.
+    /// The state directory. Created with mode 0700 if missing.
     pub root: PathBuf,
-    /// The program that is re-executed as the spawner of shims, normally this one. Its `main` calls `shim::dispatch` first.
+    /// The binary to run as the shim spawner, normally the current one. Its `main` must call
+    /// `shim::dispatch` first.
     pub shim: PathBuf,
     /// Arguments before `spawner`, normally just `shim`.
     pub shim_args: Vec<String>,
-    /// Who makes the Pods' network, if not this runtime.
-    pub cni: Option<cni::Places>,
+    /// If set, CNI plugins provide the Pod network instead of the built-in bridge.
+    pub cni: Option<cni::CniPaths>,
     /// Resource limits of every container that does not specify its own.
     pub rlimits: Vec<Rlimit>,
 }
 
-/// The runtime of this machine.
+/// The built-in container runtime.
 pub struct LinuxRuntime {
     shared: Arc<Shared>,
 }
@@ -66,22 +67,26 @@ struct Shared {
     shared_cgroup: SharedCgroup,
     network: Network,
     spawner: Spawner,
-    cni: Option<cni::Places>,
+    cni: Option<cni::CniPaths>,
     rlimits: Vec<Rlimit>,
-    roots: Arc<Roots>,
+    roots: Arc<RootfsPool>,
     trash: Trash,
     locks: Locks,
-    /// Sandbox by container id: a shortcut, the directories are the truth.
+    /// A cache of sandbox IDs by container ID. The directories are authoritative.
     index: Mutex<BTreeMap<String, String>>,
-    /// What shims started by this process report, by container id.
+    /// Report channels of the shims started by this process, by container ID.
     reports: Mutex<BTreeMap<String, containers::launch::Reports>>,
-    /// Exits for callers that still wait while their container's directory is being removed.
+    /// The waiter count per container, and its exit if its directory has been removed.
     waiters: Mutex<BTreeMap<String, (usize, Option<Exit>)>>,
 }
 
 impl LinuxRuntime {
-    /// Takes over what an earlier process left below `root` and removes what belongs to nobody.
-    /// `Error::Unsupported` when the machine or the privileges do not suffice.
+    /// Opens the runtime, adopting existing sandboxes under `root` and removing leaked resources.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Unsupported`] if host features or privileges are missing, and another error
+    /// if the state cannot be set up or recovered.
     pub fn open(options: LinuxOptions) -> Result<Arc<Self>, Error> {
         privileges::check_privileges()?;
         containers::rlimits::reserve(&options.rlimits)?;
@@ -91,16 +96,16 @@ impl LinuxRuntime {
         let root = fs::canonicalize(&options.root).context(step)?;
         fs::set_permissions(&root, fs::Permissions::from_mode(0o700)).context(step)?;
         let directories = Directories::new(root);
-        state::relocation::settle(&directories, &layout)?;
+        state::relocation::check(&directories, &layout)?;
         cgroup::hierarchy::prepare(&layout, &directories.cgroup_root())?;
         let intents = IntentFiles::new(directories.intents());
         state::tmpfs::open(&directories, &intents)?;
-        base_layer(&directories.base())?;
+        create_base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
-        // While the rest is looked at; the first container finds it ready.
+        // Start the spawner now so that it initializes during recovery.
         spawner.start()?;
-        let roots = Arc::<Roots>::default();
+        let roots = Arc::<RootfsPool>::default();
         let network = state::recovery::recover(&directories, &intents, &layout, &spawner, &roots)?;
         let shared = Shared {
             directories,
@@ -131,15 +136,20 @@ impl LinuxRuntime {
         blocking(move || cgroup::hierarchy::kill(&shared.layout, &shared.directories.cgroup_root())).await
     }
 
-    /// Removes the bridge, masquerading and cgroup parents if no sandbox is left. Call it when the server ends.
+    /// Removes the bridge, masquerading and parent cgroups if no sandboxes remain. Call this on
+    /// shutdown.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a resource cannot be removed.
     pub async fn close_empty(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
         blocking(move || {
-            shared.wait_cleared();
+            shared.wait_for_cleanup();
             shared.roots.discard_idle();
-            shared.network.spares.discard_idle();
-            shared.shared_cgroup.forget();
-            state::recovery::close_empty(shared.machine())?;
+            shared.network.netns_pool.discard_idle();
+            shared.shared_cgroup.reset();
+            state::recovery::close_empty(shared.host())?;
             shared.spawner.stop();
             state::tmpfs::close_empty(&shared.directories, &shared.intents)
         })
@@ -148,8 +158,8 @@ impl LinuxRuntime {
 }
 
 impl Shared {
-    fn machine(&self) -> Machine<'_> {
-        Machine {
+    fn host(&self) -> HostContext<'_> {
+        HostContext {
             directories: &self.directories,
             intents: &self.intents,
             layout: &self.layout,
@@ -161,10 +171,10 @@ impl Shared {
     }
 }
 
-/// Directories and files that are mounted over in every container: what an image lacks would otherwise be made in the container's upper
-/// directory, and deleted from there again.
-fn base_layer(base: &Path) -> Result<(), Error> {
-    let step = || format!("make {}", base.display());
+/// Creates a bottom layer with the mount points that every container needs, so that they are not
+/// created in each upper directory.
+fn create_base_layer(base: &Path) -> Result<(), Error> {
+    let step = || format!("create {}", base.display());
     for name in ["dev", "etc", "proc", "sys"] {
         fs::create_dir_all(base.join(name)).context(step)?;
     }
@@ -177,7 +187,7 @@ fn base_layer(base: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs something that blocks (mounts, kills, syncs) where it holds up no other task.
+/// Runs blocking work, such as mounts, kills and syncs, on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
@@ -190,11 +200,11 @@ impl Runtime for LinuxRuntime {
 
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let sandbox = self.shared.locks.sandbox(&spec.id);
-        let _alone = sandbox.write().await;
+        let _guard = sandbox.write().await;
         let (shared, spec) = (self.shared.clone(), spec.clone());
         let record = blocking(move || {
-            shared.trash.settle(&spec.id);
-            sandbox::create(shared.machine(), &spec)
+            shared.trash.wait_for_id(&spec.id);
+            sandbox::create(shared.host(), &spec)
         })
         .await?;
         self.shared.status(&record, tokio::time::Instant::now()).await
@@ -202,7 +212,7 @@ impl Runtime for LinuxRuntime {
 
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error> {
         let sandbox = self.shared.locks.sandbox(id);
-        let _alone = sandbox.write().await;
+        let _guard = sandbox.write().await;
         self.shared.remove(id).await
     }
 
@@ -217,13 +227,13 @@ impl Runtime for LinuxRuntime {
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error> {
         let shared = self.shared.clone();
         let id = id.to_owned();
-        blocking(move || shared.place(&id)?.signal(signal)).await
+        blocking(move || shared.find_container(&id)?.signal(signal)).await
     }
 
-    async fn written_files(&self, id: &str) -> Result<Option<PathBuf>, Error> {
+    async fn writable_layer(&self, id: &str) -> Result<Option<PathBuf>, Error> {
         let (shared, id) = (self.shared.clone(), id.to_owned());
-        blocking(move || match shared.place(&id) {
-            Ok(place) => Ok(Some(place.intent.root.join(containers::rootfs_pool::UPPER))),
+        blocking(move || match shared.find_container(&id) {
+            Ok(container) => Ok(Some(container.intent.root.join(containers::rootfs_pool::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         })
@@ -232,7 +242,7 @@ impl Runtime for LinuxRuntime {
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let (shared, sandbox) = (self.shared.clone(), sandbox.to_owned());
-        blocking(move || cgroup::usage::of_sandbox(&shared, &sandbox)).await
+        blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
     }
 
     async fn exec(&self, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
@@ -245,20 +255,21 @@ impl Runtime for LinuxRuntime {
 
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
         let directory = self.shared.directories.sandbox(sandbox)?;
-        // A thread of ours will be in it, perhaps a moment longer than the Pod.
-        self.shared.network.spares.give_up(sandbox);
+        // The namespace cannot be reused, because the dialing thread may stay in it after the Pod
+        // is gone.
+        self.shared.network.netns_pool.disqualify(sandbox);
         sandbox::dial::connect(&directory, sandbox, port).await
     }
 
     async fn choose_network(
         &self,
-        wanted: Option<AddressRange>,
+        requested: Option<AddressRange>,
         salt: u64,
-        kept_free: AddressRange,
+        reserved: AddressRange,
         taken: &[AddressRange],
     ) -> Result<Option<AddressRange>, Error> {
         let (shared, taken) = (self.shared.clone(), taken.to_vec());
-        blocking(move || shared.network.choose(wanted, salt, kept_free, &taken)).await.map(Some)
+        blocking(move || shared.network.choose(requested, salt, reserved, &taken)).await.map(Some)
     }
 
     async fn route(&self, routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
@@ -266,9 +277,9 @@ impl Runtime for LinuxRuntime {
         blocking(move || shared.network.route(&routes)).await
     }
 
-    async fn pod_network(&self, kept_free: AddressRange) -> Result<Option<PodNetwork>, Error> {
+    async fn pod_network(&self, reserved: AddressRange) -> Result<Option<PodNetwork>, Error> {
         let shared = self.shared.clone();
-        blocking(move || shared.network.prepare(kept_free)).await.map(Some)
+        blocking(move || shared.network.prepare(reserved)).await.map(Some)
     }
 
     async fn forward(&self, forwarding: &Forwarding) -> Result<(), Error> {

@@ -1,7 +1,6 @@
-//! Processes that outlive the agent: who they are, whether they still live, how to signal and await them.
+//! Identifies, signals and waits for processes across agent restarts.
 //!
-//! In: process ids recorded earlier. Out: pidfds that are certain to mean that very process.
-//! Never: signals by number alone; a process id may have been given to someone else.
+//! Signals go through pidfds verified against the start time and boot ID, so PID reuse is harmless.
 
 use std::{
     fs, io,
@@ -15,7 +14,7 @@ use tokio::io::Interest;
 
 use crate::sys::{self, reactor::RegisteredFd};
 
-/// A process as it can be recognized after any restart.
+/// Identifies a process uniquely across restarts and reboots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
     pub pid: i32,
@@ -26,12 +25,20 @@ pub struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    /// The identity of a process that is alive now.
-    pub fn of(pid: i32) -> io::Result<Self> {
+    /// Returns the identity of a live process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `/proc/PID/stat` cannot be read.
+    pub fn from_pid(pid: i32) -> io::Result<Self> {
         Ok(ProcessIdentity { pid, start_time: start_time(pid)?, boot: boot_id().to_owned() })
     }
 
-    /// A pidfd, or `None` if that process has ended and been reaped.
+    /// Opens a pidfd, or returns `None` if the process has been reaped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the check itself fails, for example with `EMFILE`.
     pub fn open(&self) -> io::Result<Option<OwnedFd>> {
         if self.boot != boot_id() {
             return Ok(None);
@@ -41,22 +48,31 @@ impl ProcessIdentity {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => return Ok(None),
             Err(error) => return Err(error),
         };
-        // Read after the pidfd was taken: if it matches, the pidfd is the process that was recorded.
+        // Compare after opening the pidfd, so that a match proves it refers to the recorded
+        // process.
         match start_time(self.pid) {
             Ok(time) => Ok((time == self.start_time).then_some(fd)),
-            // Gone, or the number is another user's by now.
+            // The process is gone, or the PID now belongs to another user.
             Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH | libc::EACCES | libc::EPERM)) => Ok(None),
-            // Such as no file descriptor to look with: who took that for its end would kill the container.
+            // Mistaking an error such as `EMFILE` for an exit would get the container killed.
             Err(error) => Err(error),
         }
     }
 
-    /// Not one that has ended and is not reaped yet.
+    /// Returns whether the process exists and is not a zombie.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::open`].
     pub fn is_alive(&self) -> io::Result<bool> {
-        self.open()?.map_or(Ok(false), |handle| Ok(!wait_ended(handle.as_fd(), 0)?))
+        self.open()?.map_or(Ok(false), |pidfd| Ok(!wait_exit_blocking(pidfd.as_fd(), 0)?))
     }
 
-    /// Sends a signal; false if the process has ended.
+    /// Sends a signal. Returns `false` if the process has exited.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the process cannot be opened or signaled.
     pub fn signal(&self, signal: i32) -> io::Result<bool> {
         match self.open()? {
             None => Ok(false),
@@ -65,7 +81,11 @@ impl ProcessIdentity {
     }
 }
 
-/// Sends a signal through a pidfd; false if the process has ended.
+/// Sends a signal through a pidfd. Returns `false` if the process has exited.
+///
+/// # Errors
+///
+/// Returns any `pidfd_send_signal` error other than `ESRCH`.
 pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<bool> {
     match sys::process::send_signal(pidfd, signal) {
         Ok(()) => Ok(true),
@@ -74,21 +94,33 @@ pub fn send_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<bool> {
     }
 }
 
-/// A close-on-exec file descriptor for a process; readable when it has ended.
+/// Opens a close-on-exec pidfd, which becomes readable when the process exits.
+///
+/// # Errors
+///
+/// Fails if `pid` is not positive or no such process exists.
 pub fn pidfd_open(pid: i32) -> io::Result<OwnedFd> {
     let pid = Pid::from_raw(pid.max(0)).ok_or(rustix::io::Errno::INVAL)?;
     Ok(rustix::process::pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-/// Resolves when the process behind the pidfd has ended; the same for whoever has the other end of a pipe or socket, and says nothing.
-pub async fn ended(pidfd: OwnedFd) -> io::Result<()> {
+/// Waits for a process to exit. Also accepts a pipe or socket whose peer never writes.
+///
+/// # Errors
+///
+/// Fails if the fd cannot be registered with the reactor.
+pub async fn wait_exit(pidfd: OwnedFd) -> io::Result<()> {
     let pidfd = RegisteredFd::new(pidfd, Interest::READABLE)?;
     let _ready = pidfd.readable().await?;
     Ok(())
 }
 
-/// Blocks until the process behind the pidfd has ended; false after `timeout_ms`.
-pub fn wait_ended(pidfd: BorrowedFd<'_>, timeout_ms: u16) -> io::Result<bool> {
+/// Blocks until the process exits. Returns `false` on timeout.
+///
+/// # Errors
+///
+/// Fails if `poll` fails.
+pub fn wait_exit_blocking(pidfd: BorrowedFd<'_>, timeout_ms: u16) -> io::Result<bool> {
     let mut fds = [nix::poll::PollFd::new(pidfd, nix::poll::PollFlags::POLLIN)];
     loop {
         match nix::poll::poll(&mut fds, timeout_ms) {
@@ -99,13 +131,17 @@ pub fn wait_ended(pidfd: BorrowedFd<'_>, timeout_ms: u16) -> io::Result<bool> {
     }
 }
 
-/// A file of `/proc/PID` that has the name of the process in it: any bytes that it likes, cut off in the middle of a character.
-pub fn described(pid: i32, file: &str) -> io::Result<String> {
+/// Reads a `/proc/PID` file lossily, because the process name in it may be invalid UTF-8.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read.
+pub fn read_proc_file(pid: i32, file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
 }
 
 fn start_time(pid: i32) -> io::Result<u64> {
-    let stat = described(pid, "stat")?;
+    let stat = read_proc_file(pid, "stat")?;
     parse_start_time(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected /proc/PID/stat"))
 }
 
@@ -115,7 +151,7 @@ fn parse_start_time(stat: &str) -> Option<u64> {
     rest.split_ascii_whitespace().nth(19)?.parse().ok()
 }
 
-/// Names this boot of the machine.
+/// Returns the host's boot ID.
 pub fn boot_id() -> &'static str {
     static BOOT: OnceLock<String> = OnceLock::new();
     BOOT.get_or_init(|| fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned())
@@ -127,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn start_time_is_found_behind_a_hostile_command_name() {
+    fn parses_start_time_after_hostile_command_name() {
         let plain = "1 (init) S 0 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 42 999 9";
         let hostile = "1 (a) 1 2 (b) S 0 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 42 999 9";
         assert_eq!(parse_start_time(plain), Some(42));
@@ -136,8 +172,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reused_number_is_not_the_process() {
-        let me = ProcessIdentity::of(std::process::id() as i32).unwrap();
+    fn detects_pid_reuse() {
+        let me = ProcessIdentity::from_pid(std::process::id() as i32).unwrap();
         assert!(me.open().unwrap().is_some());
         assert!(ProcessIdentity { start_time: me.start_time + 1, ..me.clone() }.open().unwrap().is_none());
         assert!(ProcessIdentity { boot: "another boot".into(), ..me }.open().unwrap().is_none());

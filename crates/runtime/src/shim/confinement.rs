@@ -1,12 +1,11 @@
-//! The fixed parts of every container's confinement: masked and read-only paths, device nodes, base mounts.
-//!
-//! In: nothing. Out: tables. Never: anything that depends on the container.
+//! Defaults that apply to every container: masked and read-only paths, allowed devices and base
+//! mounts.
 
 use std::fmt;
 
 use nix::mount::MsFlags;
 
-/// Hidden: they show or change the host (the usual list of container runtimes).
+/// Paths that expose or control the host. Other container runtimes mask the same ones.
 pub const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
     "/proc/asound",
@@ -22,43 +21,44 @@ pub const MASKED_PATHS: &[&str] = &[
     "/sys/firmware",
 ];
 
-/// Readable only.
+/// Paths that are remounted read-only.
 pub const READ_ONLY_PATHS: &[&str] = &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 /// `nosuid`, `nodev`, `noexec`.
-const DATA: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
+const DATA_ONLY: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV).union(MsFlags::MS_NOEXEC);
 
-/// The part of an option that gives terminals to the group `tty`.
-pub const TERMINALS_GROUP: &str = ",gid=5";
+/// The devpts option that assigns terminals to the `tty` group.
+pub const TTY_GROUP_OPTION: &str = ",gid=5";
 
 /// Target, type, flags, options.
 type BaseMount = (&'static str, &'static str, MsFlags, &'static str);
 
-/// Memory that processes share by name (`shm_open`): the container's own, or one of these for the whole Pod (`linux::shared_memory`).
-pub const SHARED_MEMORY: BaseMount = ("/dev/shm", "tmpfs", DATA, "mode=1777,size=65536k");
+/// The POSIX shared memory mount, per container or per Pod (see `linux::sandbox::shared_memory`).
+pub const SHARED_MEMORY: BaseMount = ("/dev/shm", "tmpfs", DATA_ONLY, "mode=1777,size=65536k");
 
 /// Base mounts in order. Cgroups and `/etc` files come after them, then the Pod's volumes.
 pub const MOUNTS: &[BaseMount] = &[
-    ("/proc", "proc", DATA, ""),
+    ("/proc", "proc", DATA_ONLY, ""),
     ("/dev", "tmpfs", MsFlags::MS_NOSUID.union(MsFlags::MS_STRICTATIME), "mode=755,size=65536k"),
     ("/dev/pts", "devpts", MsFlags::MS_NOSUID.union(MsFlags::MS_NOEXEC), "newinstance,ptmxmode=0666,mode=0620,gid=5"),
-    ("/dev/mqueue", "mqueue", DATA, ""),
+    ("/dev/mqueue", "mqueue", DATA_ONLY, ""),
     SHARED_MEMORY,
-    ("/sys", "sysfs", DATA.union(MsFlags::MS_RDONLY), ""),
+    ("/sys", "sysfs", DATA_ONLY.union(MsFlags::MS_RDONLY), ""),
 ];
 
-/// Character devices that may be opened: major, minor. Making other nodes is allowed, opening them is not. The last one is `/dev/net/tun`,
-/// which VPN programs make for themselves and upstream's runtimes allow.
+/// Major and minor numbers of the character devices that may be opened. The last is `/dev/net/tun`,
+/// which VPN clients create themselves and other runtimes also allow.
 const DEVICES: &[(u32, u32)] = &[(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 2), (10, 200)];
 
-/// What may be done with some device nodes. As text it is a line of the v1 devices controller; for v2 see `linux::device_filter`.
+/// A device allow rule. It displays in cgroup v1 syntax; `linux::cgroup::device_filter` compiles it
+/// for v2.
 pub struct DeviceRule {
     /// `c` or `b`.
     pub kind: char,
-    /// `None`: all.
+    /// `None` matches any number.
     pub major: Option<u32>,
     pub minor: Option<u32>,
-    /// `r`, `w`, and `m` for making one.
+    /// Any of `r` (read), `w` (write) and `m` (mknod).
     pub access: &'static str,
 }
 
@@ -69,12 +69,12 @@ impl fmt::Display for DeviceRule {
     }
 }
 
-/// `DEVICES` as rules, with leave to make (not open) any node and to use the container's own terminals. All else is refused.
+/// Returns the allowlist: `mknod` for any device, and full access to PTYs and `DEVICES`.
 pub fn device_rules() -> Vec<DeviceRule> {
-    let all = |kind, major, access| DeviceRule { kind, major, minor: None, access };
-    let one = |(major, minor): &(u32, u32)| DeviceRule { kind: 'c', major: Some(*major), minor: Some(*minor), access: "rwm" };
-    let general = [all('c', None, "m"), all('b', None, "m"), all('c', Some(136), "rwm")];
-    general.into_iter().chain(DEVICES.iter().map(one)).collect()
+    let wildcard = |kind, major, access| DeviceRule { kind, major, minor: None, access };
+    let exact = |(major, minor): &(u32, u32)| DeviceRule { kind: 'c', major: Some(*major), minor: Some(*minor), access: "rwm" };
+    let general = [wildcard('c', None, "m"), wildcard('b', None, "m"), wildcard('c', Some(136), "rwm")];
+    general.into_iter().chain(DEVICES.iter().map(exact)).collect()
 }
 
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_written_as_the_kernel_lists_them() {
+    fn formats_rules_in_kernel_syntax() {
         let lines: Vec<String> = device_rules().iter().map(ToString::to_string).collect();
         assert_eq!(lines[..4], ["c *:* m", "b *:* m", "c 136:* rwm", "c 1:3 rwm"]);
     }

@@ -1,7 +1,7 @@
-//! What an agent and the shim of an executed program say to each other, over one stream socket.
+//! The protocol between the agent and an exec shim, over a Unix stream socket.
 //!
-//! In: messages and file descriptors. Out: the same on the other side: a request, then what became of it, one line each.
-//! Never: a descriptor that stays open in a program executed later (all are close-on-exec).
+//! The agent sends the stdio fds and a request, and the shim replies with JSON lines. All received
+//! fds are close-on-exec.
 
 use std::{
     io::{self, IoSlice, IoSliceMut, Read, Write},
@@ -21,25 +21,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::ExecSpec;
 
-/// Longest request or line, in bytes: arguments of one program.
+/// Maximum size of a request or reply.
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
-/// Descriptors that come with one byte.
+/// Maximum fds per message.
 const MAX_DESCRIPTORS: usize = 3;
 
-/// What became of an executed program.
+/// The status of an exec.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// It runs.
+    /// The process is running.
     Started,
-    /// The container does not run (any more).
+    /// The container is not running.
     NoContainer,
-    /// It cannot be executed: why.
+    /// The process could not be started, for the given reason.
     Refused(String),
     /// 0-255; 128+n when killed by signal n.
     Exited(i32),
 }
 
-/// The request as bytes: its length, then JSON.
+/// Encodes a request as a big-endian length followed by JSON.
+///
+/// # Errors
+///
+/// Fails if it exceeds `MAX_MESSAGE_BYTES`.
 pub fn encode(request: &ExecSpec) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(request).map_err(io::Error::other)?;
     if json.len() > MAX_MESSAGE_BYTES {
@@ -48,7 +52,11 @@ pub fn encode(request: &ExecSpec) -> io::Result<Vec<u8>> {
     Ok([&(json.len() as u32).to_be_bytes(), json.as_slice()].concat())
 }
 
-/// Reads a request. Blocks.
+/// Reads a request. Blocking.
+///
+/// # Errors
+///
+/// Fails on I/O errors or invalid JSON.
 pub fn read_request(mut socket: &UnixStream) -> io::Result<ExecSpec> {
     let mut length = [0; 4];
     socket.read_exact(&mut length)?;
@@ -57,14 +65,22 @@ pub fn read_request(mut socket: &UnixStream) -> io::Result<ExecSpec> {
     serde_json::from_slice(&json).map_err(io::Error::other)
 }
 
-/// Writes one line.
-pub fn say(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
+/// Writes a reply as one line.
+///
+/// # Errors
+///
+/// Fails if the write fails.
+pub fn write_reply(mut socket: &UnixStream, reply: &Reply) -> io::Result<()> {
     let mut line = serde_json::to_vec(reply).map_err(io::Error::other)?;
     line.push(b'\n');
     socket.write_all(&line)
 }
 
-/// Sends descriptors with one byte that is a line feed, an empty line.
+/// Sends fds attached to an empty line.
+///
+/// # Errors
+///
+/// Fails if `sendmsg` fails.
 pub fn send_descriptors(socket: RawFd, descriptors: &[RawFd]) -> io::Result<()> {
     let all = [ControlMessage::ScmRights(descriptors)];
     let rights = if descriptors.is_empty() { &[] } else { &all[..] };
@@ -72,7 +88,11 @@ pub fn send_descriptors(socket: RawFd, descriptors: &[RawFd]) -> io::Result<()> 
     if sent == 1 { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
 }
 
-/// Reads bytes with the descriptors that come with them.
+/// Reads bytes and any attached fds.
+///
+/// # Errors
+///
+/// Fails if `recvmsg` fails or the fds were truncated.
 pub fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -89,7 +109,11 @@ pub fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<(usize, Vec<O
     Ok((message.bytes, descriptors))
 }
 
-/// Reads the byte with which descriptors come. Blocks.
+/// Receives the fds from [`send_descriptors`]. Blocking.
+///
+/// # Errors
+///
+/// Fails on I/O errors or EOF.
 pub fn receive_descriptors(socket: &UnixStream) -> io::Result<Vec<OwnedFd>> {
     let mut byte = [0];
     match receive(socket, &mut byte)? {

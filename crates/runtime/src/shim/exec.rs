@@ -1,7 +1,7 @@
-//! Another program in a running container: the shim that puts it there and waits for it.
+//! The exec shim, which starts a process in a running container and reports its exit.
 //!
-//! In: a container's records, a request with descriptors on a socket. Out: what became of it, on the same socket.
-//! Never: enters the container's mount namespace itself (its child does); a program with more rights than the container's own.
+//! Only the child enters the container's mount namespace. It gets the same privileges as the
+//! container's own process.
 
 use std::{
     fs::{self, File},
@@ -30,7 +30,7 @@ use super::{
     },
     run,
     seccomp::listener::Listener,
-    stdio::{Installed, terminal},
+    stdio::{InstalledStdio, terminal},
 };
 use crate::{
     Error, ExecSpec,
@@ -45,21 +45,21 @@ use crate::{
 /// processes. On older kernels a zombie keeps a shim too, and every probe can leave one.
 const MAX_LINGERING_SHIMS: i64 = 32;
 
-/// Runs one program in the container of `directory`; the exit code of the shim process.
+/// Runs one exec in the container at `directory` and returns the shim's exit code.
 pub fn run(directory: &Path, control: UnixStream) -> u8 {
     let mut listener = None;
-    let last = match start(directory, &control) {
-        Ok(Started { mut child, ends_with_caller }) => {
-            // An agent that is gone does not hear it; the program runs all the same.
-            let _ = control::say(&control, &Reply::Started);
-            supervise(&mut child, ends_with_caller.then_some(&control));
+    let final_reply = match start(directory, &control) {
+        Ok(RunningExec { mut child, kill_on_drop }) => {
+            // Keep the process running even if the agent is gone.
+            let _ = control::write_reply(&control, &Reply::Started);
+            supervise(&mut child, kill_on_drop.then_some(&control));
             listener = child.listener;
             Reply::Exited(reap(child.pid).map_or(crate::status::LOST_EXIT_CODE, |(code, _)| code))
         }
         Err(Error::NotFound(_)) => Reply::NoContainer,
         Err(error) => Reply::Refused(error.to_string()),
     };
-    let _ = control::say(&control, &last);
+    let _ = control::write_reply(&control, &final_reply);
     drop(control);
     // Processes that the program left in the background still use its filter.
     let Some(_slot) = claim_lingering_slot(&directory.join(records::RUNNING)) else { return 0 };
@@ -79,19 +79,19 @@ fn claim_lingering_slot(record: &Path) -> Option<File> {
     is_claimed.then_some(file)
 }
 
-struct Started {
+struct RunningExec {
     child: Child,
-    ends_with_caller: bool,
+    kill_on_drop: bool,
 }
 
-/// What the child needs, prepared where errors can still be told easily.
+/// The child's inputs, prepared in the parent, where errors are easier to report.
 struct Plan {
     intent: Intent,
     layout: &'static Layout,
-    /// The container's first process.
+    /// A pidfd for the container's init process.
     container: OwnedFd,
-    /// Its cgroup on v2. That can be one below the container's own: Docker and systemd move there, and then the kernel lets nobody into the
-    /// one above.
+    /// The init process's v2 cgroup. Nested Docker and systemd move to a child cgroup, after which
+    /// the container's own cannot be joined.
     unified: Option<String>,
     program: Program,
     user: Option<User>,
@@ -99,7 +99,8 @@ struct Plan {
 }
 
 impl Plan {
-    /// The container's cgroup for one controller. An older version of this program put containers into fewer.
+    /// Returns the container's cgroup for a controller, if it exists. Earlier versions used fewer
+    /// hierarchies.
     fn cgroup(&self, controller: &str) -> Option<&str> {
         if self.unified.is_some() {
             return self.unified.as_deref();
@@ -109,41 +110,41 @@ impl Plan {
     }
 }
 
-fn start(directory: &Path, control: &UnixStream) -> Result<Started, Error> {
-    let streams = control::receive_descriptors(control).context(|| "take the streams".into())?;
+fn start(directory: &Path, control: &UnixStream) -> Result<RunningExec, Error> {
+    let streams = control::receive_descriptors(control).context(|| "receive the stdio descriptors".into())?;
     let request = control::read_request(control).context(|| "read the request".into())?;
-    let plan = plan(directory, &request)?;
-    // Out of the container's sight: a process that cannot be dumped cannot be looked into through /proc either.
-    prctl::set_dumpable(false).context(|| "hide the shim".into())?;
-    // From now on children are born in the container's process namespace; this process stays where it is.
-    setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's processes".into())?;
-    let cgroup = hierarchy::birthplace(plan.layout, |controller| plan.cgroup(controller))?;
-    let work = |report: BorrowedFd<'_>| inside(&plan, &streams, control, report);
+    let plan = build_plan(directory, &request)?;
+    // Container processes cannot inspect a non-dumpable process through `/proc`.
+    prctl::set_dumpable(false).context(|| "make the shim non-dumpable".into())?;
+    // This affects only future children.
+    setns(plan.container.as_fd(), CloneFlags::CLONE_NEWPID).context(|| "join the container's PID namespace".into())?;
+    let cgroup = hierarchy::open_clone_target(plan.layout, |controller| plan.cgroup(controller))?;
+    let work = |report: BorrowedFd<'_>| child_main(&plan, &streams, control, report);
     let child = Child::start(0, cgroup.as_ref().map(|file| file.as_fd()), work)?;
-    // The program's ends are the program's alone.
+    // Only the child may keep its ends of the pipes open.
     drop(streams);
-    Ok(Started { child, ends_with_caller: request.ends_with_caller })
+    Ok(RunningExec { child, kill_on_drop: request.kill_on_drop })
 }
 
-fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
-    fn record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<T, Error> {
-        let found = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
-        found.ok_or_else(|| Error::NotFound(directory.display().to_string()))
+fn build_plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
+    fn read_record<T: serde::de::DeserializeOwned>(directory: &Path, name: &str) -> Result<T, Error> {
+        let value = records::read(&directory.join(name)).context(|| format!("read {name}"))?;
+        value.ok_or_else(|| Error::NotFound(directory.display().to_string()))
     }
-    let intent: Intent = record(directory, records::CONTAINER)?;
-    let running: Running = record(directory, records::RUNNING)?;
-    let container = running.init.open().context(|| "look for the container's process".into())?;
+    let intent: Intent = read_record(directory, records::CONTAINER)?;
+    let running: Running = read_record(directory, records::RUNNING)?;
+    let container = running.init.open().context(|| "open the container's init process".into())?;
     let container = container.ok_or_else(|| Error::NotFound(directory.display().to_string()))?;
     let layout = run::layout()?;
     let unified = match layout {
         Layout::V2 { .. } => fs::read_to_string(format!("/proc/{}/cgroup", running.init.pid)).unwrap_or_default(),
         _ => String::new(),
     };
-    let unified = cgroup::place_in(&unified, &intent.cgroup).map(str::to_owned);
+    let unified = cgroup::v2_path_within(&unified, &intent.cgroup).map(str::to_owned);
     let mut spec = intent.spec.clone();
     spec.args = request.args.clone();
     if request.tty {
-        terminal::announce(&mut spec.env);
+        terminal::set_default_term(&mut spec.env);
     }
     let restricts_devices = running.restricts_devices || layout.restricts_devices();
     let program = Program::new(&spec, &intent.sandbox.spec.hostname, restricts_devices)?;
@@ -151,12 +152,12 @@ fn plan(directory: &Path, request: &ExecSpec) -> Result<Plan, Error> {
     Ok(Plan { intent, layout, container, unified, program, user, tty: request.tty })
 }
 
-/// The child: into the container, and into its program. Returns only the reason why not.
-fn inside(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: BorrowedFd<'_>) -> String {
+/// Enters the container and executes the program. Returns only on failure, with the reason.
+fn child_main(plan: &Plan, streams: &[OwnedFd], control: &UnixStream, report: BorrowedFd<'_>) -> String {
     let installed = enter(plan).and_then(|()| match streams {
-        _ if plan.tty => Installed::terminal(control),
-        [rest @ .., stdout, stderr] => Installed::pipes(rest.first(), stdout, stderr),
-        _ => Err(Error::Failed("the agent handed over too few streams".into())),
+        _ if plan.tty => InstalledStdio::terminal(control),
+        [rest @ .., stdout, stderr] => InstalledStdio::pipes(rest.first(), stdout, stderr),
+        _ => Err(Error::Failed("the agent sent too few stdio descriptors".into())),
     });
     installed.map_or_else(|error| error.to_string(), |streams| plan.program.execute(plan.user.clone(), streams, report))
 }
@@ -170,7 +171,7 @@ fn enter(plan: &Plan) -> Result<(), Error> {
         | CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWCGROUP;
     setns(plan.container.as_fd(), namespaces).context(|| "join the container's namespaces".into())?;
-    setsid().context(|| "make a session".into())?;
+    setsid().context(|| "create a session".into())?;
     Ok(())
 }
 
@@ -180,7 +181,7 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
     loop {
         let readable = |descriptor| PollFd::new(descriptor, PollFlags::POLLIN);
         let fds = [
-            Some(readable(child.handle.as_fd())),
+            Some(readable(child.pidfd.as_fd())),
             caller.map(|caller| readable(caller.as_fd())),
             child.listener.as_ref().map(Listener::poll_fd),
         ];
@@ -189,7 +190,8 @@ fn supervise(child: &mut Child, caller: Option<&UnixStream>) {
             return;
         }
         if !hung_up.is_empty() {
-            // The session that it leads; the child cannot be reaped in between, so the number is still its own.
+            // The child leads its process group and is not reaped yet, so the PID cannot have been
+            // reused.
             let _ = nix::sys::signal::killpg(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
             let _ = nix::sys::signal::kill(Pid::from_raw(child.pid), nix::sys::signal::Signal::SIGKILL);
             return;

@@ -50,10 +50,11 @@ impl OomGroup {
             let pod = subscribe(pod)?;
             Ok([subscribe(&directory)?, pod, all_pods])
         });
-        let events = events.inspect_err(|error| super::tell(format_args!("shim: failed to watch {cgroup} for OOM events: {error}"))).ok();
+        let events = events.inspect_err(|error| super::log_line(format_args!("shim: failed to watch {cgroup} for OOM events: {error}"))).ok();
         Some(OomGroup { layout, cgroup: cgroup.to_owned(), directory, events, totals: [0; 3], rechecks: 0, killed: false })
     }
 
+    /// Returns the eventfd to poll for OOM notifications.
     pub fn poll_fd(&self) -> Option<PollFd<'_>> {
         self.events.as_ref().map(|[own, ..]| PollFd::new(own.as_fd(), PollFlags::POLLIN))
     }

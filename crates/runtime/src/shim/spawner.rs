@@ -1,11 +1,8 @@
-//! The process that shims are forked from: small, with one thread, started once by the agent.
+//! The spawner: a small, single-threaded, stateless process that forks a shim for each request.
 //!
-//! In: requests on a socket, each with the descriptor on which its shim reports. Out: one forked process per request, which outlives this
-//! one.
-//! Never: starts a thread; waits for a shim; keeps anything that a restart would lose.
-//!
-//! Executing the whole binary for every container costs more than all the container's namespaces together; a fork of a process that has
-//! touched little memory does not.
+//! Executing the binary for every container would cost more than creating all of its namespaces,
+//! while forking a small process is cheap. Each request carries the fd on which the shim reports.
+//! Shims outlive the spawner.
 
 // For `close_all_but`.
 #![allow(unsafe_code)]
@@ -34,23 +31,23 @@ use crate::{
     },
     sys::{
         self,
-        mount::{self, Mounted},
+        mount::{self, MountRef},
     },
 };
 
-/// Shims are killed after everything else when the machine runs out of memory; their containers are not.
+/// Makes shims the OOM killer's last choice. Containers set their own score.
 const SHIM_OOM_SCORE: &str = "-998";
-/// What `loginuid` says where nobody has logged in.
-const NO_LOGIN: &str = "4294967295";
-/// Says that the program is the copy that nothing can write to.
+/// The value of an unset `loginuid`.
+const UNSET_LOGIN_UID: &str = "4294967295";
+/// Marks that the process has re-executed itself from a read-only mount.
 const SEALED: &str = "--sealed";
 
-/// Serves until the agent has ended; the exit code. Standard input is the socket.
+/// Serves requests from the socket on stdin until the agent exits. Returns the exit code.
 pub fn serve(option: Option<&OsStr>) -> u8 {
-    match prepare(option).and_then(accept) {
+    match prepare(option).and_then(accept_requests) {
         Ok(()) => 0,
         Err(error) => {
-            super::tell(format_args!("spawner: {error}"));
+            super::log_line(format_args!("spawner: {error}"));
             1
         }
     }
@@ -63,43 +60,44 @@ fn prepare(option: Option<&OsStr>) -> io::Result<OwnedFd> {
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
     // SAFETY: this runs first in `main`, so all other descriptors are inherited and have no owner.
     unsafe { sys::process::close_all_but(socket.as_fd()) }?;
-    run::replace(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
-    // Fails only if this process already leads a session, which is what is wanted.
+    run::redirect_fd(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
+    // Fails only if this process is already a group leader.
     let _ = nix::unistd::setsid();
     std::env::set_current_dir("/")?;
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-    // Needs CAP_SYS_RESOURCE, which some machines withhold: shims are small and rarely chosen without it too.
+    // Best effort: this needs `CAP_SYS_RESOURCE`, and shims are too small to be likely victims
+    // anyway.
     let _ = fs::write("/proc/self/oom_score_adj", SHIM_OOM_SCORE);
-    // Whoever started the server by hand has logged in on the machine, not in a container: sshd and cron there could let nobody in
-    // (`pam_loginuid`). Needs CAP_AUDIT_CONTROL, and a kernel that audits.
-    let _ = fs::write("/proc/self/loginuid", NO_LOGIN);
-    signals::ignore_only_the_usual();
-    // Once, for all that are forked.
-    seccomp::prepare();
+    // Clear an inherited login UID, which would make `pam_loginuid` fail for sshd and cron in
+    // containers. This needs `CAP_AUDIT_CONTROL` and kernel audit support.
+    let _ = fs::write("/proc/self/loginuid", UNSET_LOGIN_UID);
+    signals::init_dispositions();
+    // Fill the caches that shims inherit.
+    seccomp::precompile();
     if let Layout::V2 { .. } = run::layout().map_err(io::Error::other)? {
         device_filter::load();
     }
-    ProcessIdentity::of(std::process::id() as i32)?;
-    // Without root a container needs the machine's `/proc` and `/sys` in sight to get its own.
-    if !rootless::is_inside()
+    ProcessIdentity::from_pid(std::process::id() as i32)?;
+    // A rootless container can mount `/proc` and `/sys` only while the host's are visible.
+    if !rootless::is_active()
         && let Err(error) = EmptyNamespace::prepare()
     {
-        super::tell(format_args!("spawner: no empty mount namespace, so containers start more slowly the more of them run: {error}"));
+        super::log_line(format_args!("spawner: failed to create the empty mount namespace; container starts will slow down as more Pods run: {error}"));
     }
     Ok(socket)
 }
 
-/// Executes this program again from a mount that is read-only: a container's first process is this program for a moment, and what it can
-/// reach as `/proc/self/exe` must not be a file of the machine that root could write to. Returns only if that fails.
+/// Re-executes the binary from a read-only mount, so that containers cannot overwrite it through
+/// the `/proc/self/exe` of a starting process. Returns only on failure.
 fn seal() -> io::Error {
     let sealed = || {
         let copy = mount::open_tree(None, Path::new("/proc/self/exe"), false)?;
-        mount::set_attributes(Mounted::Tree(copy.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)?;
+        mount::set_attributes(MountRef::Tree(copy.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)?;
         io::Result::Ok(copy)
     };
     let copy = match sealed() {
         Ok(copy) => copy,
-        Err(error) => return io::Error::other(format!("make a read-only copy of the program: {error}")),
+        Err(error) => return io::Error::other(format!("create a read-only mount of the executable: {error}")),
     };
     let arguments: Vec<_> = std::env::args_os().collect();
     let mut command = std::process::Command::new(format!("/proc/self/fd/{}", copy.as_raw_fd()));
@@ -109,7 +107,7 @@ fn seal() -> io::Error {
     command.args(arguments.iter().skip(1)).arg(SEALED).exec()
 }
 
-fn accept(socket: OwnedFd) -> io::Result<()> {
+fn accept_requests(socket: OwnedFd) -> io::Result<()> {
     let mut buffer = vec![0; MAX_REQUEST_BYTES];
     loop {
         let (count, mut descriptors) = match control::receive(&socket, &mut buffer) {
@@ -124,25 +122,25 @@ fn accept(socket: OwnedFd) -> io::Result<()> {
             Ok(ForkResult::Parent { .. }) => {}
             Ok(ForkResult::Child) => {
                 drop(socket);
-                become_shim(&buffer[..count], report)
+                run_shim(&buffer[..count], report)
             }
-            // The descriptor closes, which tells the agent.
-            Err(error) => super::tell(format_args!("spawner: fork: {error}")),
+            // The agent notices because the report fd is closed.
+            Err(error) => super::log_line(format_args!("spawner: fork: {error}")),
         }
     }
 }
 
-fn become_shim(request: &[u8], report: OwnedFd) -> ! {
+fn run_shim(request: &[u8], report: OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
-    signals::hear_of_children();
-    let code = std::panic::catch_unwind(AssertUnwindSafe(|| answer(request, File::from(report)))).unwrap_or(101);
+    signals::restore_sigchld();
+    let code = std::panic::catch_unwind(AssertUnwindSafe(|| handle_request(request, File::from(report)))).unwrap_or(101);
     sys::process::exit(code.into())
 }
 
-fn answer(request: &[u8], report: File) -> u8 {
+fn handle_request(request: &[u8], report: File) -> u8 {
     let path = |bytes: &[u8]| Path::new(OsStr::from_bytes(bytes)).to_owned();
     match request.split_first() {
-        Some((&CONTAINER, directory)) => run::containers(path(directory), &report),
+        Some((&CONTAINER, directory)) => run::run_containers(path(directory), &report),
         Some((&EXEC, directory)) => exec::run(&path(directory), UnixStream::from(OwnedFd::from(report))),
         Some((&PAUSE, rest)) => match rest.iter().position(|byte| *byte == 0) {
             Some(end) => pause::start(&path(&rest[..end]), &String::from_utf8_lossy(&rest[end + 1..]), report),

@@ -1,5 +1,7 @@
 //! Low-level system calls, including all that have no safe wrapper in rustix or nix.
 //!
+//! Unless noted otherwise, errors are the errno of the underlying call.
+//!
 //! Every function here is safe to call, except [`process::close_all_but`]. Its two callers in the
 //! shim are the only other `unsafe` code in this crate.
 

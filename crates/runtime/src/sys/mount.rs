@@ -32,7 +32,7 @@ pub fn open_tree(directory: Option<BorrowedFd<'_>>, path: &Path, recursive: bool
 /// Returns a detached copy of a single mount, with private propagation.
 pub fn private_tree(path: &Path) -> io::Result<OwnedFd> {
     let tree = open_tree(None, path, false)?;
-    set_attributes(Mounted::Tree(tree.as_fd()), 0, libc::MS_PRIVATE, false)?;
+    set_attributes(MountRef::Tree(tree.as_fd()), 0, libc::MS_PRIVATE, false)?;
     Ok(tree)
 }
 
@@ -64,21 +64,21 @@ pub fn attach_to(tree: BorrowedFd<'_>, target: BorrowedFd<'_>) -> io::Result<()>
 }
 
 /// The mount that [`set_attributes`] changes.
-pub enum Mounted<'a> {
+pub enum MountRef<'a> {
     Tree(BorrowedFd<'a>),
     Path(&'a Path),
 }
 
 /// Calls mount_setattr(2). `propagation` is `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED`, or 0 to keep it.
-pub fn set_attributes(mount: Mounted<'_>, set: Attributes, propagation: u64, recursive: bool) -> io::Result<()> {
+pub fn set_attributes(mount: MountRef<'_>, set: Attributes, propagation: u64, recursive: bool) -> io::Result<()> {
     let attributes = libc::mount_attr { attr_set: set, attr_clr: 0, propagation, userns_fd: 0 };
     let mut flags = if recursive { libc::AT_RECURSIVE } else { 0 };
     let (directory, path) = match mount {
-        Mounted::Tree(tree) => {
+        MountRef::Tree(tree) => {
             flags |= libc::AT_EMPTY_PATH;
             (tree.as_raw_fd(), c"".to_owned())
         }
-        Mounted::Path(path) => (libc::AT_FDCWD, CString::new(path.as_os_str().as_bytes())?),
+        MountRef::Path(path) => (libc::AT_FDCWD, CString::new(path.as_os_str().as_bytes())?),
     };
     // SAFETY: the kernel only reads the NUL-terminated path and the structure; both outlive the call.
     Errno::result(unsafe {

@@ -27,6 +27,7 @@ impl Tracee {
         Tracee { thread, is_child, signal: 0 }
     }
 
+    /// Resumes until the next system call entry or exit and returns the stop code.
     pub fn run_to_syscall(&mut self) -> nix::Result<i32> {
         self.control(Control::RunToSyscall)?;
         self.wait()
@@ -52,6 +53,7 @@ impl Tracee {
         Ok(stop)
     }
 
+    /// Sends a run state request.
     pub fn control(&self, control: Control) -> nix::Result<()> {
         let (request, data) = match control {
             Control::Seize => (libc::PTRACE_SEIZE, libc::PTRACE_O_TRACESYSGOOD),
@@ -63,6 +65,7 @@ impl Tracee {
         Errno::result(unsafe { libc::ptrace(request, self.thread, 0_usize, data as usize) }).map(drop)
     }
 
+    /// Reads the general-purpose registers.
     pub fn registers(&self) -> nix::Result<user_regs_struct> {
         // SAFETY: the structure consists of integers.
         let mut registers: user_regs_struct = unsafe { zeroed() };
@@ -71,11 +74,13 @@ impl Tracee {
         Ok(registers)
     }
 
+    /// Writes the general-purpose registers.
     pub fn set_registers(&self, registers: user_regs_struct) -> nix::Result<()> {
         // SAFETY: the kernel reads one structure.
         Errno::result(unsafe { libc::ptrace(libc::PTRACE_SETREGS, self.thread, 0_usize, &raw const registers) }).map(drop)
     }
 
+    /// Reads one word of the tracee's memory.
     pub fn peek(&self, address: usize) -> nix::Result<u64> {
         let mut word = 0_u64;
         // SAFETY: unlike libc's wrapper, the system call writes the word through its last argument.
@@ -85,6 +90,7 @@ impl Tracee {
         Ok(word)
     }
 
+    /// Sets the signal mask and returns the previous one.
     pub fn replace_signal_mask(&self, mask: u64) -> nix::Result<u64> {
         let mut previous = 0_u64;
         // SAFETY: the kernel writes as many bytes as the third argument says.

@@ -1,7 +1,4 @@
-//! A machine to run test containers on: busybox as the only layer, a runtime root of its own, a check that nothing is left.
-//!
-//! In: the shim binary of this crate. Out: specifications with sensible defaults, logs as text.
-//! Never: leaves containers behind: `finish` removes and checks.
+//! Test fixtures: a busybox image, an isolated runtime root and a leak check.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::{
@@ -16,15 +13,15 @@ use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Exit, Runtime, SandboxSpec,
     linux::{
         LinuxOptions, LinuxRuntime,
-        cni::Places,
-        process::{pidfd_open, wait_ended},
+        cni::CniPaths,
+        process::{pidfd_open, wait_exit_blocking},
         state::{checksum, records::Intent},
     },
 };
 
 const BASE: &str = "/tmp/runtime";
 
-/// The unpacked image: made once from Debian's busybox-static.
+/// Returns an image layer, built once from Debian's `busybox-static`.
 pub fn busybox() -> PathBuf {
     static LAYER: OnceLock<PathBuf> = OnceLock::new();
     LAYER
@@ -58,8 +55,8 @@ pub fn busybox() -> PathBuf {
         .clone()
 }
 
-/// One runtime root.
-pub struct Node {
+/// A runtime with its own root directory.
+pub struct TestNode {
     pub root: PathBuf,
     pub runtime: Arc<LinuxRuntime>,
 }
@@ -74,17 +71,17 @@ pub fn options(root: &Path) -> LinuxOptions {
     }
 }
 
-impl Node {
+impl TestNode {
     pub fn new(name: &str) -> Self {
         Self::with_network(name, None)
     }
 
-    /// `cni`: whose plugins make the network.
-    pub fn with_network(name: &str, cni: Option<Places>) -> Self {
+    /// Creates a node that uses CNI plugins if `cni` is set.
+    pub fn with_network(name: &str, cni: Option<CniPaths>) -> Self {
         let root = PathBuf::from(format!("{BASE}/{name}-{}", std::process::id()));
         fs::create_dir_all(root.join("logs")).unwrap();
         let runtime = LinuxRuntime::open(LinuxOptions { cni, ..options(&root) }).unwrap();
-        Node { root, runtime }
+        TestNode { root, runtime }
     }
 
     pub async fn sandbox(&self, id: &str, own_network: bool) {
@@ -95,14 +92,14 @@ impl Node {
         container(&self.root, sandbox, name, args)
     }
 
-    /// Runs to the end: exit and log lines without time, as `(stream, text)` joined.
+    /// Runs a container to completion and returns its exit and log text.
     pub async fn run(&self, spec: &ContainerSpec) -> (Exit, String) {
         self.runtime.start_container(spec).await.unwrap();
         let exit = self.runtime.wait_container(&spec.id).await.unwrap();
         (exit, self.log(spec))
     }
 
-    /// A shell script, run to the end.
+    /// Runs a shell script to completion.
     pub async fn shell(&self, sandbox: &str, name: &str, script: &str) -> (Exit, String) {
         self.run(&self.container(sandbox, name, &["sh", "-c", script])).await
     }
@@ -112,16 +109,16 @@ impl Node {
         text.lines().map(|line| format!("{}\n", line.splitn(4, ' ').nth(3).unwrap_or(""))).collect()
     }
 
-    /// What the disk says may have run: the container's id and the intent's text, sorted.
+    /// Returns the container ID and JSON of each durable intent, sorted.
     pub fn intents(&self) -> Vec<(String, String)> {
         let contents = fs::read_dir(self.root.join("runtime/intents")).unwrap().map(|file| fs::read(file.unwrap().path()).unwrap());
-        let texts = contents.filter_map(|content| Some(String::from_utf8(checksum::whole(&content)?.to_vec()).unwrap()));
+        let texts = contents.filter_map(|content| Some(String::from_utf8(checksum::verify(&content)?.to_vec()).unwrap()));
         let mut intents = Vec::from_iter(texts.map(|text| (serde_json::from_str::<Intent>(&text).unwrap().spec.id, text)));
         intents.sort();
         intents
     }
 
-    /// Removes the sandboxes and checks that the machine is as before.
+    /// Removes the sandboxes and asserts that no host resources leaked.
     pub async fn finish(self, sandboxes: &[&str]) {
         for id in sandboxes {
             self.runtime.remove_sandbox(id).await.unwrap();
@@ -129,14 +126,14 @@ impl Node {
         }
         assert_eq!(self.runtime.list().await.unwrap(), []);
         self.runtime.close_empty().await.unwrap();
-        let traces = traces(&self.root);
+        let leftovers = leftovers(&self.root);
         fs::remove_dir_all(&self.root).unwrap();
-        assert_eq!(traces, Vec::<String>::new());
+        assert_eq!(leftovers, Vec::<String>::new());
     }
 }
 
-/// A test that fails leaves nothing either.
-impl Drop for Node {
+/// Cleans up even if the test fails.
+impl Drop for TestNode {
     fn drop(&mut self) {
         if !self.root.exists() {
             return;
@@ -157,29 +154,29 @@ impl Drop for Node {
     }
 }
 
-/// What a runtime root has left on the machine: mounts, cgroups, interfaces, processes. The spawners of runtimes that are still open in
-/// this process are its children, and end with it, as do their idle shims.
-pub fn traces(root: &Path) -> Vec<String> {
+/// Lists a root's leaked mounts, cgroups, interfaces and processes. Ignores the spawners and idle
+/// shims of runtimes that are still open in this process.
+pub fn leftovers(root: &Path) -> Vec<String> {
     let directories = piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
     let parent = |process: &str| {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         stat.rsplit(") ").next()?.split(' ').nth(1).map(str::to_owned)
     };
-    let of_open_runtime = |trace: &String| {
-        let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
-        std::iter::successors(parent(process), |process| parent(process)).take(2).any(|above| above == std::process::id().to_string())
+    let belongs_to_open_runtime = |leftover: &String| {
+        let process = leftover.strip_prefix("process ").and_then(|rest| rest.split(' ').next()).unwrap_or_default();
+        std::iter::successors(parent(process), |process| parent(process)).take(2).any(|ancestor| ancestor == std::process::id().to_string())
     };
-    // Nobody waits for a shim that was sent away: it may be ending just now.
-    let ends = |trace: &String| {
-        let process = trace.strip_prefix("process ").and_then(|rest| rest.split(' ').next()?.parse().ok());
+    // Released shims exit asynchronously, so wait for them.
+    let is_exiting = |leftover: &String| {
+        let process = leftover.strip_prefix("process ").and_then(|rest| rest.split(' ').next()?.parse().ok());
         process.is_some_and(|process| match pidfd_open(process) {
-            Ok(handle) => wait_ended(handle.as_fd(), 5_000).unwrap(),
+            Ok(handle) => wait_exit_blocking(handle.as_fd(), 5_000).unwrap(),
             Err(error) => error.raw_os_error() == Some(libc::ESRCH),
         })
     };
-    piecework_runtime::linux::state::leftovers::of(&directories)
+    piecework_runtime::linux::state::leftovers::list(&directories)
         .into_iter()
-        .filter(|trace| !of_open_runtime(trace) && !ends(trace))
+        .filter(|leftover| !belongs_to_open_runtime(leftover) && !is_exiting(leftover))
         .collect()
 }
 
@@ -203,13 +200,13 @@ pub fn container(root: &Path, sandbox: &str, name: &str, args: &[&str]) -> Conta
         layers: vec![busybox()],
         image: "busybox".into(),
         image_id: "sha256:0".into(),
-        args: args.iter().map(|word| (*word).to_owned()).collect(),
+        args: args.iter().map(|arg| (*arg).to_owned()).collect(),
         log_path: root.join("logs").join(format!("{sandbox}-{name}.log")),
         ..ContainerSpec::default()
     }
 }
 
-pub fn exited(status: &ContainerStatus) -> &Exit {
+pub fn expect_exit(status: &ContainerStatus) -> &Exit {
     match &status.state {
         ContainerState::Exited(exit) => exit,
         other => panic!("still {other:?}"),

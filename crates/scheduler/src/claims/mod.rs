@@ -1,7 +1,7 @@
-//! Whether the storage that a Pod asks for is there or can be had, and on which nodes (upstream's VolumeBinding and VolumeRestrictions).
+//! Checks a Pod's PersistentVolumeClaims and selects volumes per node, like kube-scheduler's
+//! VolumeBinding and VolumeRestrictions plugins.
 //!
-//! In: claims, volumes and classes; a Pod. Out: ready, waiting, or why not; for a node, the volume of each claim that has none. Never: a
-//! volume made, or bound to its claim (that is `reconcile::volumes`).
+//! Provisioning and binding happen in `reconcile::volumes`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,47 +14,47 @@ use k8s_openapi::api::{
 };
 
 use piecework_api::volume_binding::{
-    NO_PROVISIONER, PROVISIONER, claim_name, class, is_for, not_made_for, reaches, requested, selected_node, smallest, volume_name,
+    NO_PROVISIONER, PROVISIONER, claim_name, class, is_reserved_for, ownership_error, is_accessible_from, requested_storage, selected_node, find_best_match, volume_name,
     waits_for_consumer,
 };
 
-use crate::filter::{self, Room};
+use crate::filter::{self, NodeInfo};
 
-/// Another Pod has what only one may have.
-pub const TAKEN: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+/// The reason given when another Pod uses a ReadWriteOncePod claim.
+pub const READ_WRITE_ONCE_POD_CONFLICT: &str = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
 
 const NOT_FOUND: &str = "node(s) didn't find available persistent volumes to bind";
 
-/// A claim without a volume, and the one that it is to get; None: one is to be made for it.
-pub type Choice = (Arc<PersistentVolumeClaim>, Option<Arc<PersistentVolume>>);
+/// An unbound claim and its chosen volume, or `None` if one must be provisioned.
+pub type VolumeChoice = (Arc<PersistentVolumeClaim>, Option<Arc<PersistentVolume>>);
 
-/// What is known of storage.
+/// A snapshot of claims, volumes and storage classes.
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
     /// By namespace and name.
     claims: BTreeMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: BTreeMap<String, Arc<PersistentVolume>>,
-    /// Classes whose claims are bound when a node is picked for a Pod that asks for them, and what makes their volumes.
+    /// The provisioner of each `WaitForFirstConsumer` class, by class name.
     delayed: BTreeMap<String, String>,
-    /// The node where `PROVISIONER` makes volumes.
+    /// The node on which `PROVISIONER` creates volumes.
     host: Option<String>,
 }
 
-/// Whether a Pod can be placed, as far as its claims go.
+/// Whether a Pod's claims allow it to be scheduled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
-    /// A volume is being bound or made for it.
+    /// A volume is being bound or provisioned.
     Waiting,
-    Refused(String),
+    Unschedulable(String),
 }
 
-/// Names of the claims of a Pod.
+/// Returns the names of a Pod's claims.
 pub fn names(pod: &Pod) -> impl Iterator<Item = String> {
     with_volumes(pod).map(|(name, _)| name)
 }
 
-/// The same as "namespace/name".
+/// Returns a Pod's claims as `namespace/name`.
 pub fn keys(pod: &Pod) -> impl Iterator<Item = String> {
     names(pod).map(|name| format!("{}/{name}", pod.metadata.namespace.as_deref().unwrap_or_default()))
 }
@@ -65,7 +65,8 @@ fn with_volumes(pod: &Pod) -> impl Iterator<Item = (String, &Volume)> {
 }
 
 impl Claims {
-    /// `host`: the node where `PROVISIONER` makes volumes; None: it makes none now.
+    /// Creates a snapshot. `host` is the node on which `PROVISIONER` creates volumes, if it is
+    /// active.
     pub fn new(
         claims: Vec<Arc<PersistentVolumeClaim>>,
         volumes: Vec<Arc<PersistentVolume>>,
@@ -84,129 +85,136 @@ impl Claims {
         }
     }
 
-    /// Whether the claim waits for a node to be picked. Nobody has set a volume aside for it: the claim would name it a moment later.
-    fn is_open(&self, claim: &PersistentVolumeClaim) -> bool {
-        let set_aside = |volume: &Arc<PersistentVolume>| is_for(volume, claim) && volume.metadata.deletion_timestamp.is_none();
+    /// Returns whether the claim is waiting for a node. A claim with a pre-bound volume is not,
+    /// since it is about to be bound.
+    fn awaits_node_selection(&self, claim: &PersistentVolumeClaim) -> bool {
+        let is_prebound = |volume: &Arc<PersistentVolume>| is_reserved_for(volume, claim) && volume.metadata.deletion_timestamp.is_none();
         volume_name(claim).is_none()
             && selected_node(claim).is_none()
             && self.delayed.contains_key(class(claim))
-            && !self.volumes.values().any(set_aside)
+            && !self.volumes.values().any(is_prebound)
     }
 
     fn get(&self, pod: &Pod, name: &str) -> Option<&Arc<PersistentVolumeClaim>> {
         self.claims.get(&(pod.metadata.namespace.clone().unwrap_or_default(), name.to_owned()))
     }
 
-    /// The node that was picked for the Pod when its claims had no volumes. One that has its volume by now may be where it likes.
-    pub fn selected(&self, pod: &Pod) -> Option<&str> {
+    /// Returns the node selected for the Pod's unbound claims. Bound claims no longer pin it.
+    pub fn selected_node(&self, pod: &Pod) -> Option<&str> {
         let mut unbound = names(pod).filter_map(|name| self.get(pod, &name)).filter(|claim| phase(claim) != Some("Bound"));
         unbound.find_map(|claim| selected_node(claim))
     }
 
+    /// Checks the Pod's claims, independently of any node.
     pub fn readiness(&self, pod: &Pod) -> Readiness {
         let mut readiness = Readiness::Ready;
         for (name, volume) in with_volumes(pod) {
-            let is_own = volume.ephemeral.is_some();
+            let is_ephemeral = volume.ephemeral.is_some();
             let claim = match self.get(pod, &name) {
                 Some(claim) => claim,
-                None if is_own => {
-                    return Readiness::Refused(format!(
+                None if is_ephemeral => {
+                    return Readiness::Unschedulable(format!(
                         "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
                     ));
                 }
-                None => return Readiness::Refused(format!("persistentvolumeclaim {name:?} not found")),
+                None => return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} not found")),
             };
-            if is_own && let Some(why) = not_made_for(claim, pod) {
-                return Readiness::Refused(why);
+            if is_ephemeral && let Some(reason) = ownership_error(claim, pod) {
+                return Readiness::Unschedulable(reason);
             }
             if claim.metadata.deletion_timestamp.is_some() && phase(claim) != Some("Lost") {
-                return Readiness::Refused(format!("persistentvolumeclaim {name:?} is being deleted"));
+                return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} is being deleted"));
             }
             match phase(claim) {
                 Some("Bound") => {}
                 Some("Lost") => {
                     let volume = volume_name(claim).unwrap_or_default();
-                    return Readiness::Refused(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"));
+                    return Readiness::Unschedulable(format!("persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"));
                 }
-                // Nor is one awaited here that asks for a certain volume: it may never get it.
+                // A claim that names a specific volume counts as immediate, since it may never get
+                // it.
                 _ if !self.delayed.contains_key(class(claim)) || (volume_name(claim).is_some() && selected_node(claim).is_none()) => {
-                    return Readiness::Refused("pod has unbound immediate PersistentVolumeClaims".into());
+                    return Readiness::Unschedulable("pod has unbound immediate PersistentVolumeClaims".into());
                 }
-                // Each node says whether there is one for it.
-                _ if self.is_open(claim) => {}
+                // Checked per node in `find_volumes`.
+                _ if self.awaits_node_selection(claim) => {}
                 _ => readiness = Readiness::Waiting,
             }
         }
         readiness
     }
 
-    /// Whether a Pod, on whatever node, has a claim of this one's that only one Pod may use.
-    pub fn is_taken(&self, pod: &Pod, rooms: &BTreeMap<&str, Room<'_>>) -> bool {
+    /// Returns whether a Pod on any node uses one of this Pod's ReadWriteOncePod claims.
+    pub fn has_exclusive_conflict(&self, pod: &Pod, nodes: &BTreeMap<&str, NodeInfo<'_>>) -> bool {
         let modes = |name: &str| self.get(pod, name).and_then(|claim| claim.spec.as_ref()?.access_modes.as_deref()).unwrap_or_default();
-        let alone: Vec<String> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
-        let uses = |other: &Pod| other.metadata.namespace == pod.metadata.namespace && names(other).any(|used| alone.contains(&used));
-        !alone.is_empty() && rooms.values().flat_map(Room::expected).any(|other| uses(other))
+        let exclusive: Vec<String> = names(pod).filter(|name| modes(name).iter().any(|mode| mode == "ReadWriteOncePod")).collect();
+        let uses = |other: &Pod| other.metadata.namespace == pod.metadata.namespace && names(other).any(|used| exclusive.contains(&used));
+        !exclusive.is_empty() && nodes.values().flat_map(NodeInfo::placed_and_nominated).any(|other| uses(other))
     }
 
-    /// What the Pod's claims without volumes would get on the node, where volumes in `taken` are other Pods'.
+    /// Chooses volumes on `node` for the Pod's unbound claims, excluding those `reserved` for other
+    /// Pods.
     ///
     /// # Errors
-    /// Why the node cannot be the one.
-    pub(crate) fn find(&self, pod: &Pod, node: &Node, taken: &BTreeSet<String>) -> Result<Vec<Choice>, &'static str> {
-        let mut open: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
+    ///
+    /// Returns the reason why the node is unsuitable.
+    pub(crate) fn find_volumes(&self, pod: &Pod, node: &Node, reserved: &BTreeSet<String>) -> Result<Vec<VolumeChoice>, &'static str> {
+        let mut unbound: Vec<&Arc<PersistentVolumeClaim>> = Vec::new();
         for claim in names(pod).filter_map(|name| self.get(pod, &name)) {
             if let Some(name) = volume_name(claim) {
-                if self.volumes.get(name).is_some_and(|volume| !reaches(volume, node)) {
+                if self.volumes.get(name).is_some_and(|volume| !is_accessible_from(volume, node)) {
                     return Err("node(s) didn't match PersistentVolume's node affinity");
                 }
-            } else if !self.is_open(claim) {
-                // Its volume is being made or bound, for the node that was picked.
+            } else if !self.awaits_node_selection(claim) {
+                // Its volume is being provisioned or bound for the selected node.
                 if selected_node(claim).is_some_and(|selected| selected != filter::name(node)) {
                     return Err(NOT_FOUND);
                 }
-            } else if !open.iter().any(|known| Arc::ptr_eq(known, claim)) {
-                open.push(claim);
+            } else if !unbound.iter().any(|other| Arc::ptr_eq(other, claim)) {
+                unbound.push(claim);
             }
         }
-        // Who asks for least chooses first, as upstream.
-        open.sort_by_key(|claim| requested(claim));
-        for _ in 0..=open.len() {
-            match self.choose(&open, node, taken) {
+        // Match the smallest request first, like kube-scheduler.
+        unbound.sort_by_key(|claim| requested_storage(claim));
+        for _ in 0..=unbound.len() {
+            match self.choose(&unbound, node, reserved) {
                 Ok(choices) => return Ok(choices),
                 Err(0) => break,
-                // An earlier one may have taken the only volume that does for this one, and could do with another.
-                Err(place) => open[..=place].rotate_right(1),
+                // An earlier claim may have taken the only match, so retry with this one first.
+                Err(index) => unbound[..=index].rotate_right(1),
             }
         }
         Err(NOT_FOUND)
     }
 
-    /// The smallest volume for one claim after the other.
+    /// Assigns each claim, in order, the smallest matching volume.
     ///
     /// # Errors
-    /// The place of a claim for which there is none, nor can one be made.
-    fn choose(&self, claims: &[&Arc<PersistentVolumeClaim>], node: &Node, taken: &BTreeSet<String>) -> Result<Vec<Choice>, usize> {
-        let mut choices: Vec<Choice> = Vec::with_capacity(claims.len());
-        for (place, claim) in claims.iter().enumerate() {
-            let free = |volume: &PersistentVolume| {
-                // One that is new is about to change: what was written to it now would meet a conflict.
+    ///
+    /// Returns the index of a claim that has no match and cannot be provisioned.
+    fn choose(&self, claims: &[&Arc<PersistentVolumeClaim>], node: &Node, reserved: &BTreeSet<String>) -> Result<Vec<VolumeChoice>, usize> {
+        let mut choices: Vec<VolumeChoice> = Vec::with_capacity(claims.len());
+        for (index, claim) in claims.iter().enumerate() {
+            let is_available = |volume: &PersistentVolume| {
+                // Skip new volumes, whose pending status update would conflict with the binding.
                 volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Available")
-                    && volume.metadata.name.as_ref().is_some_and(|name| !taken.contains(name))
+                    && volume.metadata.name.as_ref().is_some_and(|name| !reserved.contains(name))
                     && !choices.iter().any(|(_, chosen)| chosen.as_ref().is_some_and(|chosen| chosen.metadata.name == volume.metadata.name))
             };
-            let found = smallest(claim, self.volumes.values(), Some(node), free).cloned();
-            if found.is_none() && !self.can_be_made(claim, node) {
-                return Err(place);
+            let best = find_best_match(claim, self.volumes.values(), Some(node), is_available).cloned();
+            if best.is_none() && !self.can_provision(claim, node) {
+                return Err(index);
             }
-            choices.push(((*claim).clone(), found));
+            choices.push(((*claim).clone(), best));
         }
         Ok(choices)
     }
 
-    fn can_be_made(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
+    fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
         match self.delayed.get(class(claim)).map(String::as_str) {
             None | Some(NO_PROVISIONER) => false,
-            // It would refuse for ever, and the Pod would keep its room meanwhile.
+            // The built-in provisioner rejects selectors, so the Pod would hold its node's capacity
+            // forever.
             Some(PROVISIONER) if claim.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) => false,
             Some(PROVISIONER) => self.host.as_deref() == Some(filter::name(node)),
             Some(_) => true,

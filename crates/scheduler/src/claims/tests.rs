@@ -1,4 +1,4 @@
-//! Pods with claims: where they go, and which volumes their claims get. In: worlds. Never: anything but assertions.
+//! Tests node and volume selection for Pods with claims.
 #![allow(clippy::unwrap_used)]
 
 use piecework_api::volume_binding::SELECTED_NODE;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{Decision, schedule};
 
-fn world(claim: Value) -> Claims {
+fn storage_with_claim(claim: Value) -> Claims {
     let mut object = json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
     object.as_object_mut().unwrap().extend(claim.as_object().unwrap().clone());
     let affinity =
@@ -39,8 +39,8 @@ fn pods_wait_for_their_storage() {
     let both = [Arc::new(piecework_codec::from_value(node).unwrap()), Arc::new(piecework_codec::from_value(bare).unwrap())];
     let (node, bare) = (&both[..1], &both[1..]);
     let pending = json!({"phase": "Pending"});
-    let only = json!({"accessModes": ["ReadWriteOncePod"], "volumeName": "v"});
-    // what differs of the claim, its name in the Pod, a Pod that is there, nodes, outcome
+    let exclusive = json!({"accessModes": ["ReadWriteOncePod"], "volumeName": "v"});
+    // (claim overrides, claim name in the Pod, claim already in use, nodes, outcome)
     let cases = [
         (json!({}), "c", false, node, "a"),
         (json!({}), "c", true, node, "a"),
@@ -53,7 +53,7 @@ fn pods_wait_for_their_storage() {
             node,
             "0/1 nodes are available: pod has unbound immediate PersistentVolumeClaims.",
         ),
-        (json!({"status": pending, "spec": {"storageClassName": "late"}}), "c", false, node, "a, which the claim is to learn"),
+        (json!({"status": pending, "spec": {"storageClassName": "late"}}), "c", false, node, "a selected"),
         (
             json!({"status": pending, "spec": {"storageClassName": "late"}, "metadata": {"name": "c", "namespace": "n", "annotations": {SELECTED_NODE: "a"}}}),
             "c",
@@ -75,56 +75,56 @@ fn pods_wait_for_their_storage() {
             node,
             "0/1 nodes are available: persistentvolumeclaim \"c\" bound to non-existent persistentvolume \"v\".",
         ),
-        (json!({"spec": only.clone()}), "c", false, node, "a"),
+        (json!({"spec": exclusive.clone()}), "c", false, node, "a"),
         (
-            json!({"spec": only}),
+            json!({"spec": exclusive}),
             "c",
             true,
             &both[..],
             "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode.",
         ),
     ];
-    for (claim, name, occupied, nodes, wanted) in cases {
-        let there = if occupied { vec![pod("first", "c", json!("a"))] } else { vec![] };
-        let decisions = schedule(nodes, &crate::tests::placed(&there), &[pod("p", name, Value::Null)], &[], &world(claim.clone()), &[]);
-        let got = match decisions.first() {
+    for (claim, name, occupied, nodes, expected) in cases {
+        let existing = if occupied { vec![pod("first", "c", json!("a"))] } else { vec![] };
+        let decisions = schedule(nodes, &crate::tests::placed(&existing), &[pod("p", name, Value::Null)], &[], &storage_with_claim(claim.clone()), &[]);
+        let actual = match decisions.first() {
             Some(Decision::Bind { node, .. }) => node.clone(),
-            Some(Decision::Select { node, .. }) => format!("{node}, which the claim is to learn"),
+            Some(Decision::Select { node, .. }) => format!("{node} selected"),
             Some(Decision::Unschedulable { message, .. }) => crate::tests::without_preemption(message),
             Some(other) => format!("{other:?}"),
             None => "waits".into(),
         };
-        assert_eq!(got, wanted, "{claim}");
+        assert_eq!(actual, expected, "{claim}");
     }
 }
 
 #[test]
-fn a_pod_keeps_its_room_while_its_volume_is_made() {
+fn reserves_capacity_during_provisioning() {
     let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "1"}});
     let node = Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "a"}, "status": status})).unwrap());
     let metadata = json!({"name": "c", "namespace": "n", "annotations": {SELECTED_NODE: "a"}});
-    let claims = world(json!({"metadata": metadata, "status": {"phase": "Pending"}, "spec": {"storageClassName": "late"}}));
-    let behind =
+    let claims = storage_with_claim(json!({"metadata": metadata, "status": {"phase": "Pending"}, "spec": {"storageClassName": "late"}}));
+    let other_pod =
         Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "z", "namespace": "n"}, "spec": {"containers": []}})).unwrap());
-    let pending = [behind, pod("p", "c", Value::Null), pod("q", "c", Value::Null)];
+    let pending = [other_pod, pod("p", "c", Value::Null), pod("q", "c", Value::Null)];
     let decisions = schedule(&[node], &[], &pending, &[], &claims, &[]);
-    // Only as far as there is room.
+    // The node has capacity for only one of them.
     assert!(decisions.iter().all(|decision| matches!(decision, Decision::Unschedulable { .. })), "{decisions:?}");
     assert_eq!(decisions.iter().filter_map(|decision| decision.pod().metadata.name.as_deref()).collect::<Vec<_>>(), ["q", "z"]);
 }
 
-/// Two disks, each in a machine of its own.
+/// Two nodes with one local volume each.
 #[test]
-fn the_node_of_a_pod_has_a_volume_for_it() {
+fn selects_node_with_matching_volume() {
     let class = json!({"metadata": {"name": "disks"}, "provisioner": NO_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer"});
     let claim = |name: &str| {
         let spec = json!({"storageClassName": "disks", "resources": {"requests": {"storage": "1Gi"}}});
         Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
     };
     let volume = |node: &str, size: &str| {
-        let here = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
+        let terms = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
         let spec =
-            json!({"storageClassName": "disks", "capacity": {"storage": size}, "nodeAffinity": {"required": {"nodeSelectorTerms": here}}});
+            json!({"storageClassName": "disks", "capacity": {"storage": size}, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}});
         Arc::new(
             piecework_codec::from_value(
                 json!({"metadata": {"name": format!("on-{node}")}, "spec": spec, "status": {"phase": "Available"}}),
@@ -137,16 +137,16 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
         let node = json!({"metadata": {"name": name, "labels": {"name": name}}, "status": status});
         Arc::new(piecework_codec::from_value(node).unwrap())
     };
-    const NONE: &str = "node(s) didn't find available persistent volumes to bind";
-    const ELSEWHERE: &str = "node(s) didn't match Pod's node affinity/selector";
+    const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+    const SELECTOR_MISMATCH: &str = "node(s) didn't match Pod's node affinity/selector";
     // (size of the volume on b, claims, node selector, outcome)
     let rows = [
         ("1Gi", "c", json!({}), "a for c".to_owned()),
         ("1Gi", "c", json!({"name": "b"}), "b for c".to_owned()),
-        ("1Mi", "c", json!({"name": "b"}), format!("0/2 nodes are available: 1 {NONE}, 1 {ELSEWHERE}.")),
-        ("1Gi", "c d", json!({}), format!("0/2 nodes are available: 2 {NONE}.")),
+        ("1Mi", "c", json!({"name": "b"}), format!("0/2 nodes are available: 1 {NO_VOLUME}, 1 {SELECTOR_MISMATCH}.")),
+        ("1Gi", "c d", json!({}), format!("0/2 nodes are available: 2 {NO_VOLUME}.")),
     ];
-    for (size, names, selector, wanted) in rows {
+    for (size, names, selector, expected) in rows {
         let storage = Claims::new(
             vec![claim("c"), claim("d")],
             vec![volume("a", "1Gi"), volume("b", size)],
@@ -157,7 +157,7 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
             names.split(' ').map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).collect();
         let spec = json!({"containers": [], "volumes": volumes, "nodeSelector": selector});
         let pod = Arc::new(piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": spec})).unwrap());
-        let got = match schedule(&[node("a"), node("b")], &[], &[pod], &[], &storage, &[]).remove(0) {
+        let actual = match schedule(&[node("a"), node("b")], &[], &[pod], &[], &storage, &[]).remove(0) {
             Decision::Select { node, claims, .. } => {
                 let names: Vec<String> = claims.iter().filter_map(|(claim, _)| claim.metadata.name.clone()).collect();
                 format!("{node} for {}", names.join(","))
@@ -165,11 +165,11 @@ fn the_node_of_a_pod_has_a_volume_for_it() {
             Decision::Unschedulable { message, .. } => crate::tests::without_preemption(&message),
             other => format!("{other:?}"),
         };
-        assert_eq!(got, wanted, "{size} {names} {selector}");
+        assert_eq!(actual, expected, "{size} {names} {selector}");
     }
 }
 
-/// Nodes `one`, `two` and so on, with a label that says so.
+/// Returns nodes labeled with their names.
 fn nodes(names: &[&str]) -> Vec<Arc<Node>> {
     let node = |name: &&str| {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}], "allocatable": {"pods": "9"}});
@@ -178,16 +178,16 @@ fn nodes(names: &[&str]) -> Vec<Arc<Node>> {
     names.iter().map(node).collect()
 }
 
-fn claim(name: &str, spec: Value, more: Value) -> Arc<PersistentVolumeClaim> {
+fn claim(name: &str, spec: Value, overrides: Value) -> Arc<PersistentVolumeClaim> {
     let mut object = json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec, "status": {"phase": "Pending"}});
-    object["metadata"].as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
+    object["metadata"].as_object_mut().unwrap().extend(overrides.as_object().cloned().unwrap_or_default());
     Arc::new(piecework_codec::from_value(object).unwrap())
 }
 
 fn volume(name: &str, size: &str, modes: &[&str], node: &str) -> Arc<PersistentVolume> {
-    let here = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
+    let terms = json!([{"matchExpressions": [{"key": "name", "operator": "In", "values": [node]}]}]);
     let spec = json!({"storageClassName": "disks", "capacity": {"storage": size}, "accessModes": modes,
-        "nodeAffinity": {"required": {"nodeSelectorTerms": here}}});
+        "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}});
     Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name}, "spec": spec, "status": {"phase": "Available"}})).unwrap())
 }
 
@@ -200,27 +200,28 @@ fn classes() -> Vec<Arc<StorageClass>> {
 }
 
 /// A Pod with these claims, in this order.
-fn user(name: &str, claims: &[&str], more: Value) -> Arc<Pod> {
+fn pod_with_claims(name: &str, claims: &[&str], overrides: Value) -> Arc<Pod> {
     let volumes: Vec<Value> = claims.iter().map(|claim| json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}})).collect();
     let mut spec = json!({"containers": [], "volumes": volumes});
-    spec.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
+    spec.as_object_mut().unwrap().extend(overrides.as_object().cloned().unwrap_or_default());
     Arc::new(piecework_codec::from_value(json!({"metadata": {"name": name, "namespace": "n"}, "spec": spec})).unwrap())
 }
 
-/// `pod on node: claim=volume …`, `+` for one that is to be made; or why not.
-fn told(decisions: &[Decision]) -> Vec<String> {
-    let one = |decision: &Decision| match decision {
+/// Formats each decision as `pod on node: claim=volume …`, with `+` for provisioning, or as its
+/// failure message.
+fn summarize(decisions: &[Decision]) -> Vec<String> {
+    let describe = |decision: &Decision| match decision {
         Decision::Select { pod, node, claims } => {
             let name = |name: &Option<String>| name.clone().unwrap();
-            let got = |volume: &Option<Arc<PersistentVolume>>| volume.as_ref().map_or("+".to_owned(), |volume| name(&volume.metadata.name));
+            let volume_label = |volume: &Option<Arc<PersistentVolume>>| volume.as_ref().map_or("+".to_owned(), |volume| name(&volume.metadata.name));
             let choices: Vec<String> =
-                claims.iter().map(|(claim, volume)| format!("{}={}", name(&claim.metadata.name), got(volume))).collect();
+                claims.iter().map(|(claim, volume)| format!("{}={}", name(&claim.metadata.name), volume_label(volume))).collect();
             format!("{} on {node}: {}", name(&pod.metadata.name), choices.join(" "))
         }
         Decision::Unschedulable { message, .. } => crate::tests::without_preemption(message),
         other => format!("{other:?}"),
     };
-    decisions.iter().map(one).collect()
+    decisions.iter().map(describe).collect()
 }
 
 const DISK: &str = "1Gi";
@@ -230,42 +231,43 @@ fn disk(modes: &[&str]) -> Value {
 }
 
 #[test]
-fn each_claim_of_a_pod_gets_a_volume_of_its_own() {
+fn assigns_distinct_volumes_to_claims() {
     let volumes = vec![volume("x", "1Gi", &["ReadWriteOnce", "ReadWriteMany"], "one"), volume("y", "2Gi", &["ReadWriteOnce"], "one")];
     let claims = vec![claim("b", disk(&["ReadWriteOnce"]), json!({})), claim("a", disk(&["ReadWriteMany"]), json!({}))];
     let storage = Claims::new(claims, volumes, &classes(), None);
     for order in [["a", "b"], ["b", "a"]] {
-        let decisions = schedule(&nodes(&["one"]), &[], &[user("p", &order, json!({}))], &[], &storage, &[]);
-        assert_eq!(told(&decisions), ["p on one: a=x b=y"], "{order:?}");
+        let decisions = schedule(&nodes(&["one"]), &[], &[pod_with_claims("p", &order, json!({}))], &[], &storage, &[]);
+        assert_eq!(summarize(&decisions), ["p on one: a=x b=y"], "{order:?}");
     }
 }
 
 #[test]
-fn pods_of_one_round_do_not_get_the_same_volume() {
-    let on = |name: &str, node: &str| volume(name, DISK, &["ReadWriteOnce"], node);
-    let volumes = vec![on("1", "one"), on("2", "one"), on("3", "one"), on("4", "two"), on("5", "two")];
+fn assigns_distinct_volumes_within_a_round() {
+    let volume_on = |name: &str, node: &str| volume(name, DISK, &["ReadWriteOnce"], node);
+    let volumes = vec![volume_on("1", "one"), volume_on("2", "one"), volume_on("3", "one"), volume_on("4", "two"), volume_on("5", "two")];
     let claims = ["a", "b", "c", "d"].map(|name| claim(name, disk(&["ReadWriteOnce"]), json!({}))).to_vec();
     let storage = Claims::new(claims, volumes, &classes(), None);
-    let pods = [user("p", &["a", "b"], json!({})), user("q", &["c", "d"], json!({}))];
-    let decisions = |names: &[&str]| told(&schedule(&nodes(names), &[], &pods, &[], &storage, &[]));
+    let pods = [pod_with_claims("p", &["a", "b"], json!({})), pod_with_claims("q", &["c", "d"], json!({}))];
+    let decisions = |names: &[&str]| summarize(&schedule(&nodes(names), &[], &pods, &[], &storage, &[]));
     assert_eq!(decisions(&["one", "two"]), ["p on one: a=1 b=2", "q on two: c=4 d=5"]);
     assert_eq!(decisions(&["one"]), ["p on one: a=1 b=2".to_owned(), format!("0/1 nodes are available: 1 {NOT_FOUND}.")]);
 }
 
-/// The usual parallel Job: the others wait until the first has chosen, and nobody is told that there is nothing for them.
+/// As in a parallel Job, the other Pods wait for the first one's choice instead of being marked
+/// unschedulable.
 #[test]
 fn pods_that_share_a_claim_wait_for_one_choice() {
     let volumes = ["1", "2"].map(|name| volume(name, DISK, &["ReadWriteOnce"], "one")).to_vec();
     let storage = Claims::new(vec![claim("a", disk(&["ReadWriteOnce"]), json!({}))], volumes, &classes(), None);
-    let pods = ["p", "q", "r"].map(|name| user(name, &["a"], json!({})));
-    assert_eq!(told(&schedule(&nodes(&["one"]), &[], &pods, &[], &storage, &[])), ["p on one: a=1"]);
+    let pods = ["p", "q", "r"].map(|name| pod_with_claims(name, &["a"], json!({})));
+    assert_eq!(summarize(&schedule(&nodes(&["one"]), &[], &pods, &[], &storage, &[])), ["p on one: a=1"]);
 }
 
 #[test]
-fn directories_of_the_server_are_on_its_machine() {
+fn local_provisioner_requires_the_server_node() {
     let volumes = vec![volume("on-one", DISK, &["ReadWriteOnce"], "one"), volume("on-srv", DISK, &["ReadWriteOnce"], "srv")];
     let claims = vec![claim("l", json!({"storageClassName": "local"}), json!({})), claim("s", disk(&["ReadWriteOnce"]), json!({}))];
-    // (where directories are made, decision)
+    // (provisioner's node, decision)
     let rows = [
         (Some("srv"), "p on srv: l=+ s=on-srv".to_owned()),
         (Some("gone"), format!("0/2 nodes are available: 2 {NOT_FOUND}.")),
@@ -273,28 +275,28 @@ fn directories_of_the_server_are_on_its_machine() {
     ];
     for (host, expected) in rows {
         let storage = Claims::new(claims.clone(), volumes.clone(), &classes(), host);
-        let decisions = schedule(&nodes(&["one", "srv"]), &[], &[user("p", &["l", "s"], json!({}))], &[], &storage, &[]);
-        assert_eq!(told(&decisions), [expected], "{host:?}");
+        let decisions = schedule(&nodes(&["one", "srv"]), &[], &[pod_with_claims("p", &["l", "s"], json!({}))], &[], &storage, &[]);
+        assert_eq!(summarize(&decisions), [expected], "{host:?}");
     }
-    // Nobody leaves a node where the volume cannot be.
+    // No preemption on a node that cannot have the volume.
     let storage = Claims::new(claims, volumes, &classes(), Some("srv"));
-    let there: Vec<Arc<Pod>> = (0..9).map(|number| pod(&format!("old-{number}"), "none", json!("one"))).collect();
-    let important = user("p", &["l"], json!({"priority": 5, "nodeSelector": {"name": "one"}}));
-    let decisions = schedule(&nodes(&["one", "srv"]), &crate::tests::placed(&there), &[important], &[], &storage, &[]);
+    let existing: Vec<Arc<Pod>> = (0..9).map(|number| pod(&format!("old-{number}"), "none", json!("one"))).collect();
+    let important = pod_with_claims("p", &["l"], json!({"priority": 5, "nodeSelector": {"name": "one"}}));
+    let decisions = schedule(&nodes(&["one", "srv"]), &crate::tests::placed(&existing), &[important], &[], &storage, &[]);
     assert!(matches!(&decisions[..], [Decision::Unschedulable { .. }]), "{decisions:?}");
 }
 
 #[test]
-fn a_pod_that_waits_in_vain_is_told() {
-    let picked = json!({"annotations": {SELECTED_NODE: "one"}});
-    const ELSEWHERE: &str = "node(s) didn't match Pod's node affinity/selector";
+fn reports_claims_that_cannot_be_satisfied() {
+    let selected = json!({"annotations": {SELECTED_NODE: "one"}});
+    const SELECTOR_MISMATCH: &str = "node(s) didn't match Pod's node affinity/selector";
     // (claim, the Pod's node, decisions)
     let rows = [
-        (claim("c", json!({"storageClassName": "cloud"}), picked.clone()), "one", vec![]),
+        (claim("c", json!({"storageClassName": "cloud"}), selected.clone()), "one", vec![]),
         (
-            claim("c", json!({"storageClassName": "cloud"}), picked),
+            claim("c", json!({"storageClassName": "cloud"}), selected),
             "two",
-            vec![format!("0/2 nodes are available: 1 {NOT_FOUND}, 1 {ELSEWHERE}.")],
+            vec![format!("0/2 nodes are available: 1 {NOT_FOUND}, 1 {SELECTOR_MISMATCH}.")],
         ),
         (
             claim("c", json!({"storageClassName": "cloud", "volumeName": "another"}), json!({})),
@@ -304,22 +306,22 @@ fn a_pod_that_waits_in_vain_is_told() {
     ];
     for (claim, node, expected) in rows {
         let storage = Claims::new(vec![claim], vec![], &classes(), None);
-        let pod = user("p", &["c"], json!({"nodeSelector": {"name": node}}));
-        assert_eq!(told(&schedule(&nodes(&["one", "two"]), &[], &[pod], &[], &storage, &[])), expected, "{node}");
+        let pod = pod_with_claims("p", &["c"], json!({"nodeSelector": {"name": node}}));
+        assert_eq!(summarize(&schedule(&nodes(&["one", "two"]), &[], &[pod], &[], &storage, &[])), expected, "{node}");
     }
 }
 
 #[test]
-fn no_directory_is_made_for_a_claim_with_a_selector() {
-    let picky = claim("c", json!({"storageClassName": "local", "selector": {"matchLabels": {"a": "b"}}}), json!({}));
-    let claims = Claims::new(vec![picky], Vec::new(), &classes(), Some("one"));
-    assert_eq!(claims.find(&user("p", &["c"], json!({})), &nodes(&["one"])[0], &BTreeSet::new()), Err(NOT_FOUND));
+fn does_not_provision_claims_with_a_selector() {
+    let with_selector = claim("c", json!({"storageClassName": "local", "selector": {"matchLabels": {"a": "b"}}}), json!({}));
+    let claims = Claims::new(vec![with_selector], Vec::new(), &classes(), Some("one"));
+    assert_eq!(claims.find_volumes(&pod_with_claims("p", &["c"], json!({})), &nodes(&["one"])[0], &BTreeSet::new()), Err(NOT_FOUND));
 }
 
 #[test]
-fn the_user_of_a_read_write_once_pod_claim_is_preempted() {
-    let claims = world(json!({"spec": {"accessModes": ["ReadWriteOncePod"], "volumeName": "anywhere"}}));
-    let placed = crate::tests::placed(&[user("low", &["c"], json!({"nodeName": "a"}))]);
-    let decisions = schedule(&nodes(&["a", "b"]), &placed, &[user("high", &["c"], json!({"priority": 1}))], &[], &claims, &[]);
-    assert_eq!(crate::tests::told(&decisions), ["high on a without low"]);
+fn preempts_user_of_read_write_once_pod_claim() {
+    let claims = storage_with_claim(json!({"spec": {"accessModes": ["ReadWriteOncePod"], "volumeName": "anywhere"}}));
+    let placed = crate::tests::placed(&[pod_with_claims("low", &["c"], json!({"nodeName": "a"}))]);
+    let decisions = schedule(&nodes(&["a", "b"]), &placed, &[pod_with_claims("high", &["c"], json!({"priority": 1}))], &[], &claims, &[]);
+    assert_eq!(crate::tests::describe(&decisions), ["high on a without low"]);
 }

@@ -1,7 +1,8 @@
-//! Backups of a store that may be in use, and the way back.
+//! Online backup and restore of the embedded store.
 //!
-//! In: a store's directory, a file, texts to keep with it. Out: one SQLite file that holds all of it, or a new directory. Never: an
-//! existing file or store overwritten; revisions that somebody saw after the backup given out again.
+//! A backup is a single SQLite file with the store and any attachments. Neither operation
+//! overwrites an existing file or store. A restored store skips ahead so that it does not reuse
+//! revisions issued after the backup.
 
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -15,25 +16,28 @@ use super::sqlite::database::{Database, connect};
 use crate::error::{BackupError, Error};
 use crate::model::Revision;
 
-/// Revisions that a server may have given out after a backup was made; a restored store goes on above them.
-pub const RESTORED_ABOVE: u64 = 100_000_000;
-/// What a store is called until its restoration is complete.
-const PARTIAL: &str = "restore.partial";
+/// The number of revisions that a restore skips, to cover those issued after the backup was taken.
+pub const RESTORE_REVISION_BUMP: u64 = 100_000_000;
+/// The name of the database file while a restore is in progress.
+const PARTIAL_RESTORE_FILE: &str = "restore.partial";
 
-/// A text that travels with a backup: (name, content).
+/// The name and content of a text file stored in a backup.
 pub type Attachment = (String, String);
 
-/// Copies the store of `directory`, also while a server uses it, into the new file `to` (mode 0600).
+/// Copies the store in `directory` to the new file `to` (mode 0600). The store may be in use.
 ///
-/// Errors: `Backup` when there is no store or `to` exists; `Backend` when `to` cannot be written.
+/// # Errors
+///
+/// Returns [`Error::Backup`] if there is no store or `to` exists, and [`Error::Backend`] if reading
+/// or writing fails.
 pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result<(), Error> {
     let source = directory.join(DATABASE_FILE);
-    let failed = |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
-    let cannot = |cause: std::io::Error| Error::backend(&format!("write {}", to.display()), cause);
+    let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("back up {}", source.display()), cause);
+    let io_error = |cause: std::io::Error| Error::backend(&format!("write {}", to.display()), cause);
     if !source.exists() {
         return Err(Error::Backup(BackupError::StoreNotFound(directory.to_owned())));
     }
-    if to.try_exists().map_err(cannot)? {
+    if to.try_exists().map_err(io_error)? {
         return Err(Error::Backup(BackupError::FileExists(to.to_owned())));
     }
     let mut name = to.file_name().unwrap_or_default().to_owned();
@@ -41,11 +45,11 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
     let partial = to.with_file_name(name);
     let _ = std::fs::remove_file(&partial);
     let write = || -> Result<(), Error> {
-        // Made before SQLite opens it, so that nobody else may read it at any moment.
-        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(cannot)?;
-        let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(failed)?;
-        connection.execute("VACUUM INTO ?1", [partial.to_string_lossy()]).map_err(failed)?;
-        let copy = Connection::open(&partial).map_err(failed)?;
+        // Create the file before SQLite does, so that it is never readable by other users.
+        std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial).map_err(io_error)?;
+        let connection = Connection::open_with_flags(&source, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(sqlite_error)?;
+        connection.execute("VACUUM INTO ?1", [partial.to_string_lossy()]).map_err(sqlite_error)?;
+        let copy = Connection::open(&partial).map_err(sqlite_error)?;
         let attach = || -> rusqlite::Result<()> {
             copy.execute_batch("CREATE TABLE attachments (name TEXT PRIMARY KEY, content TEXT NOT NULL) STRICT;")?;
             for (name, content) in attachments {
@@ -53,17 +57,17 @@ pub fn backup(directory: &Path, to: &Path, attachments: &[Attachment]) -> Result
             }
             Ok(())
         };
-        attach().map_err(failed)?;
-        copy.close().map_err(|(_, cause)| failed(cause))?;
-        std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
-        rename_durably(&partial, to).map_err(cannot)
+        attach().map_err(sqlite_error)?;
+        copy.close().map_err(|(_, cause)| sqlite_error(cause))?;
+        std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
+        rename_durably(&partial, to).map_err(io_error)
     };
-    let written = write();
-    if written.is_err() {
-        // The next backup mostly has another name: what a full disk cut short would stay there, night after night.
+    let result = write();
+    if result.is_err() {
+        // Backups usually have distinct names, so partial files would accumulate on a full disk.
         let _ = std::fs::remove_file(&partial);
     }
-    written
+    result
 }
 
 fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -71,87 +75,94 @@ fn rename_durably(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::File::open(std::path::absolute(to)?.parent().unwrap_or(to))?.sync_all()
 }
 
-/// Makes the store of `directory` from a backup. `take` gets what was attached before the store is there: whoever finds the one finds the
-/// other. `least`: a revision above those of all earlier restorations; no backup knows of them. Out: the newest revision of the new
-/// store.
+/// Restores a backup into `directory` and returns the new store's revision.
 ///
-/// Errors: `Backup` when `from` is no backup, or a store is there already; `InUse` when a server runs there.
+/// `save_attachments` runs before the store is moved into place, so a restored store always has its
+/// attachments. `min_revision` must exceed the revisions of all earlier restores, which the backup
+/// does not record.
+///
+/// # Errors
+///
+/// Returns [`Error::Backup`] if `from` is not a valid backup or a store already exists,
+/// [`Error::InUse`] if a server is using the directory, and [`Error::Backend`] on I/O failure.
+/// Errors from `save_attachments` are passed on.
 pub fn restore(
     from: &Path,
     directory: &Path,
-    least: Revision,
-    take: impl FnOnce(&[Attachment]) -> Result<(), Error>,
+    min_revision: Revision,
+    save_attachments: impl FnOnce(&[Attachment]) -> Result<(), Error>,
 ) -> Result<Revision, Error> {
-    let failed = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
+    let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("restore {}", from.display()), cause);
     directory_lock::create_private(directory, true)?;
     let _lock = DirectoryLock::acquire(directory)?;
     let target = directory.join(DATABASE_FILE);
-    // SQLite would apply the log of the store that was there to the new one.
-    if has(directory, DATABASE_FILE)? || has(directory, &format!("{DATABASE_FILE}-wal"))? {
+    // SQLite would apply a leftover WAL to the restored database.
+    if file_exists(directory, DATABASE_FILE)? || file_exists(directory, &format!("{DATABASE_FILE}-wal"))? {
         return Err(Error::Backup(BackupError::StoreExists(directory.to_owned())));
     }
-    let clear = || {
-        for ending in ["", "-wal", "-shm", "-journal"] {
-            let _ = std::fs::remove_file(directory.join(format!("{PARTIAL}{ending}")));
+    let remove_partial = || {
+        for suffix in ["", "-wal", "-shm", "-journal"] {
+            let _ = std::fs::remove_file(directory.join(format!("{PARTIAL_RESTORE_FILE}{suffix}")));
         }
     };
-    clear();
-    let partial = directory.join(PARTIAL);
-    let cannot = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
-    std::fs::copy(from, &partial).map_err(cannot)?;
-    std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(cannot)?;
-    let taken = prepare(&partial, least, failed).and_then(|(revision, attachments)| take(&attachments).map(|()| revision));
-    let revision = taken.inspect_err(|_| clear())?;
-    std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(cannot)?;
-    rename_durably(&partial, &target).map_err(cannot)?;
+    remove_partial();
+    let partial = directory.join(PARTIAL_RESTORE_FILE);
+    let io_error = |cause: std::io::Error| Error::backend(&format!("copy {} to {}", from.display(), directory.display()), cause);
+    std::fs::copy(from, &partial).map_err(io_error)?;
+    std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(0o600)).map_err(io_error)?;
+    let prepared = prepare(&partial, min_revision, sqlite_error).and_then(|(revision, attachments)| save_attachments(&attachments).map(|()| revision));
+    let revision = prepared.inspect_err(|_| remove_partial())?;
+    std::fs::File::open(&partial).and_then(|file| file.sync_all()).map_err(io_error)?;
+    rename_durably(&partial, &target).map_err(io_error)?;
     Ok(revision)
 }
 
-/// An empty store would be made there, under the restored authority: agents would trust it, and end all their Pods.
-pub(super) fn refuse_half_restored(directory: &Path) -> Result<(), Error> {
-    if has(directory, PARTIAL)? && !has(directory, DATABASE_FILE)? {
-        let partial = directory.join(PARTIAL);
+/// Fails if a restore was interrupted. Otherwise an empty store would be served with the restored
+/// CA, and agents would terminate all their Pods.
+pub(super) fn reject_partial_restore(directory: &Path) -> Result<(), Error> {
+    if file_exists(directory, PARTIAL_RESTORE_FILE)? && !file_exists(directory, DATABASE_FILE)? {
+        let partial = directory.join(PARTIAL_RESTORE_FILE);
         return Err(Error::Backup(BackupError::IncompleteRestore(partial)));
     }
     Ok(())
 }
 
-/// What cannot be looked at is not taken for absent.
-fn has(directory: &Path, name: &str) -> Result<bool, Error> {
-    directory.join(name).try_exists().map_err(|cause| Error::backend(&format!("look into {}", directory.display()), cause))
+/// Returns whether the file exists, failing if that cannot be determined.
+fn file_exists(directory: &Path, name: &str) -> Result<bool, Error> {
+    directory.join(name).try_exists().map_err(|cause| Error::backend(&format!("access {}", directory.display()), cause))
 }
 
-/// Checks the file, takes the attachments out, and moves the revisions on.
-fn prepare(file: &Path, least: Revision, failed: impl Fn(rusqlite::Error) -> Error) -> Result<(Revision, Vec<Attachment>), Error> {
-    let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(&failed)?;
+/// Validates the backup, extracts its attachments and bumps the revision.
+fn prepare(file: &Path, min_revision: Revision, sqlite_error: impl Fn(rusqlite::Error) -> Error) -> Result<(Revision, Vec<Attachment>), Error> {
+    let connection = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_WRITE).map_err(&sqlite_error)?;
     let tables = "SELECT count(*) FROM sqlite_schema WHERE name IN ('attachments', 'changes', 'counters')";
-    if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&failed)? != 3 {
+    if connection.query_row(tables, [], |row| row.get::<_, i64>(0)).map_err(&sqlite_error)? != 3 {
         return Err(Error::Backup(BackupError::NotABackup));
     }
-    let state: String = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0)).map_err(&failed)?;
+    let state: String = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0)).map_err(&sqlite_error)?;
     if state != "ok" {
         return Err(Error::Backup(BackupError::Corrupt(state)));
     }
-    let take = || -> rusqlite::Result<Vec<Attachment>> {
+    let extract = || -> rusqlite::Result<Vec<Attachment>> {
         let attachments = connection
             .prepare("SELECT name, content FROM attachments ORDER BY name")?
             .query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?
             .collect::<rusqlite::Result<Vec<_>>>()?;
         let newest: Option<i64> = connection.query_row("SELECT max(revision) FROM changes", [], |row| row.get(0)).optional()?.flatten();
         let reserved: i64 = connection.query_row("SELECT max(value) FROM counters", [], |row| row.get(0))?;
-        let above = newest.unwrap_or(0).max(reserved).saturating_add(RESTORED_ABOVE.cast_signed()).max(least.cast_signed());
-        connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [above])?;
+        let bumped = newest.unwrap_or(0).max(reserved).saturating_add(RESTORE_REVISION_BUMP.cast_signed()).max(min_revision.cast_signed());
+        connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [bumped])?;
         connection.execute_batch("DROP TABLE attachments;")?;
         Ok(attachments)
     };
-    let attachments = take().map_err(&failed)?;
-    connection.close().map_err(|(_, cause)| failed(cause))?;
-    // Opening it does what is done after a crash: goes on above all reserved revisions, and remembers which ones are lost.
+    let attachments = extract().map_err(&sqlite_error)?;
+    connection.close().map_err(|(_, cause)| sqlite_error(cause))?;
+    // Opening runs crash recovery, which skips the reserved revisions and records them as lost.
     let (database, loaded) = Database::open(file, 0, Duration::ZERO, true)?;
     drop(database);
     let journal = connect(file, true)?;
-    journal.query_row("PRAGMA journal_mode = DELETE", [], |_| Ok(())).map_err(&failed)?;
-    journal.close().map_err(|(_, cause)| failed(cause))?;
+    journal.query_row("PRAGMA journal_mode = DELETE", [], |_| Ok(())).map_err(&sqlite_error)?;
+    journal.close().map_err(|(_, cause)| sqlite_error(cause))?;
     Ok((loaded.revision, attachments))
 }
 
@@ -159,66 +170,66 @@ fn prepare(file: &Path, least: Revision, failed: impl Fn(rusqlite::Error) -> Err
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::tests::conformance::{compacted, keys, set};
+    use crate::tests::conformance::{expect_compacted, keys, set};
     use crate::{EmbeddedOptions, EmbeddedStore, Store};
 
     #[tokio::test]
-    async fn a_backup_of_a_running_store_comes_back_above_all_that_was_seen() {
+    async fn restores_online_backup_above_issued_revisions() {
         let directory = tempfile::tempdir().unwrap();
-        let (place, file, other) = (directory.path().join("a"), directory.path().join("backup"), directory.path().join("b"));
-        let store = EmbeddedStore::open(&place, EmbeddedOptions::default()).unwrap();
+        let (store_dir, file, other) = (directory.path().join("a"), directory.path().join("backup"), directory.path().join("b"));
+        let store = EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap();
         let kept = set(&*store, "/k", "kept").await;
         let attachments = vec![("ca.crt".to_owned(), "text".to_owned())];
-        backup(&place, &file, &attachments).unwrap();
+        backup(&store_dir, &file, &attachments).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let lost = set(&*store, "/k", "lost").await;
-        assert!(backup(&place, &file, &[]).unwrap_err().to_string().contains("exists"));
+        assert!(backup(&store_dir, &file, &[]).unwrap_err().to_string().contains("exists"));
 
         assert!(matches!(restore(&file, &other, 0, |_| Err(Error::Closed)), Err(Error::Closed)));
-        std::fs::write(other.join(PARTIAL), "as a kill leaves it").unwrap();
+        std::fs::write(other.join(PARTIAL_RESTORE_FILE), "interrupted restore").unwrap();
         assert!(EmbeddedStore::open(&other, EmbeddedOptions::default()).is_err_and(|error| error.to_string().contains("restore again")));
-        let take = |back: &[Attachment]| {
-            assert_eq!(back, attachments);
+        let save_attachments = |actual: &[Attachment]| {
+            assert_eq!(actual, attachments);
             Ok(())
         };
-        let revision = restore(&file, &other, 0, take).unwrap();
+        let revision = restore(&file, &other, 0, save_attachments).unwrap();
         let restored = EmbeddedStore::open(&other, EmbeddedOptions::default()).unwrap();
         assert_eq!(restored.get("/k").await.unwrap().0.unwrap().value, "kept");
         assert!(revision > lost && restored.revision().await.unwrap() >= revision);
-        // Who saw what is lost lists again; who saw only what is kept goes on.
-        assert_eq!(compacted(restored.watch("/", lost).await).0, lost);
+        // Clients at a lost revision must relist. Revisions in the backup remain readable.
+        assert_eq!(expect_compacted(restored.watch("/", lost).await).0, lost);
         assert_eq!(keys(&*restored, "/", Some(kept)).await.unwrap(), ["/k"]);
         let newest = set(&*restored, "/k", "new").await;
-        assert!(newest > lost && restore(&file, &directory.path().join("c"), newest + 1, take).unwrap() > newest);
+        assert!(newest > lost && restore(&file, &directory.path().join("c"), newest + 1, save_attachments).unwrap() > newest);
         drop(restored);
-        assert!(restore(&file, &other, 0, take).unwrap_err().to_string().contains("holds a store already"));
+        assert!(restore(&file, &other, 0, save_attachments).unwrap_err().to_string().contains("already contains a store"));
         std::fs::rename(other.join(DATABASE_FILE), other.join(format!("{DATABASE_FILE}-wal"))).unwrap();
-        assert!(restore(&file, &other, 0, take).unwrap_err().to_string().contains("holds a store already"));
-        assert!(matches!(restore(&file, &place, 0, take), Err(Error::InUse(_))));
+        assert!(restore(&file, &other, 0, save_attachments).unwrap_err().to_string().contains("already contains a store"));
+        assert!(matches!(restore(&file, &store_dir, 0, save_attachments), Err(Error::InUse(_))));
     }
 
     #[test]
-    fn what_is_no_backup_is_refused() {
+    fn rejects_invalid_backups() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, place) = (directory.path().join("file"), directory.path().join("new"));
+        let (file, store_dir) = (directory.path().join("file"), directory.path().join("new"));
         std::fs::write(&file, vec![b'x'; 8192]).unwrap();
-        assert!(restore(&file, &place, 0, |_| Ok(())).is_err());
+        assert!(restore(&file, &store_dir, 0, |_| Ok(())).is_err());
         let foreign = directory.path().join("foreign");
         Connection::open(&foreign).unwrap().execute_batch("CREATE TABLE changes (x)").unwrap();
-        assert!(restore(&foreign, &place, 0, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
-        assert!(!place.join(DATABASE_FILE).exists());
-        assert!(backup(&place, &directory.path().join("to"), &[]).unwrap_err().to_string().contains("is no store"));
+        assert!(restore(&foreign, &store_dir, 0, |_| Ok(())).unwrap_err().to_string().contains("not a backup"));
+        assert!(!store_dir.join(DATABASE_FILE).exists());
+        assert!(backup(&store_dir, &directory.path().join("to"), &[]).unwrap_err().to_string().contains("does not contain a store"));
     }
 
     #[test]
-    fn a_backup_that_fails_takes_no_room() {
+    fn failed_backup_leaves_no_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (place, backups) = (directory.path().join("a"), directory.path().join("backups"));
+        let (store_dir, backups) = (directory.path().join("a"), directory.path().join("backups"));
         std::fs::create_dir(&backups).unwrap();
-        drop(EmbeddedStore::open(&place, EmbeddedOptions::default()).unwrap());
-        // Refused after the copy was made.
-        let twice = vec![("ca.crt".to_owned(), "text".to_owned()); 2];
-        assert!(backup(&place, &backups.join("monday"), &twice).is_err());
+        drop(EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap());
+        // Duplicate attachments fail after the database has been copied.
+        let duplicates = vec![("ca.crt".to_owned(), "text".to_owned()); 2];
+        assert!(backup(&store_dir, &backups.join("monday"), &duplicates).is_err());
         assert_eq!(std::fs::read_dir(&backups).unwrap().count(), 0);
     }
 }

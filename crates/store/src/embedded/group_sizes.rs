@@ -4,7 +4,7 @@ use piecework_telemetry::metrics::{encode, register};
 use prometheus_client::{metrics::histogram::Histogram, registry::Registry};
 
 /// Upper bounds of the histogram, in transactions.
-const BOUNDS: [u32; 8] = [1, 2, 4, 8, 16, 64, 256, 1024];
+const BUCKETS: [u32; 8] = [1, 2, 4, 8, 16, 64, 256, 1024];
 const NAME: &str = "piecework_store_group_transactions";
 
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub(super) struct GroupSizes {
 impl Default for GroupSizes {
     fn default() -> Self {
         let mut registry = Registry::default();
-        let histogram = register(&mut registry, NAME, "Transactions per group commit", Histogram::new(BOUNDS.map(f64::from)));
+        let histogram = register(&mut registry, NAME, "Transactions per group commit", Histogram::new(BUCKETS.map(f64::from)));
         Self { registry, histogram }
     }
 }
@@ -26,7 +26,7 @@ impl GroupSizes {
         self.histogram.observe(transactions as f64);
     }
 
-    pub(super) fn text(&self) -> String {
+    pub(super) fn encode_metrics(&self) -> String {
         encode(&self.registry)
     }
 }
@@ -39,9 +39,9 @@ mod tests {
     fn groups_are_counted_by_size() {
         let sizes = GroupSizes::default();
         [1, 3, 2000].into_iter().for_each(|size| sizes.observe(size));
-        let text = sizes.text();
+        let text = sizes.encode_metrics();
         for line in ["_bucket{le=\"2\"} 1", "_bucket{le=\"4\"} 2", "_bucket{le=\"+Inf\"} 3", "_sum 2004.0", "_count 3"] {
-            assert!(text.lines().any(|found| found == format!("{NAME}{line}")), "{line} in\n{text}");
+            assert!(text.lines().any(|actual| actual == format!("{NAME}{line}")), "{line} in\n{text}");
         }
     }
 }

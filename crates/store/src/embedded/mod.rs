@@ -1,7 +1,7 @@
-//! The embedded backend: SQLite for durability, memory for every read but those of a past that is some time ago.
+//! The embedded backend, which persists to SQLite and serves reads from memory.
 //!
-//! In: the contract's calls. Out: answers from memory; writes go through one committer thread that syncs whole groups.
-//! Never: touches the database to read the present; acknowledges a strict write before its sync.
+//! Only older history is read from disk. Writes go through one committer thread, which acknowledges
+//! a strict write after syncing its group.
 
 mod backup;
 mod commit;
@@ -20,61 +20,66 @@ use std::sync::Arc;
 pub use backup::{Attachment, backup, restore};
 pub(crate) use options::monotonic_clock;
 pub use options::{
-    CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
-    MonotonicClock, QUEUED_REQUESTS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
-    WAL_LIMIT_BYTES, WAL_ROOM_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
+    CHECKPOINT_BYTES, CommitMode, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, HISTORY_AGE, HISTORY_BYTES, HISTORY_CHANGES,
+    MonotonicClock, MAX_QUEUED_REQUESTS, RELAXED_SYNC_DELAY, MAX_UNSYNCED_CHANGES, RESERVED_REVISIONS, RESIDENT_AGE, RESIDENT_BYTES,
+    WAL_LIMIT_BYTES, WAL_RESERVED_BYTES, WATCH_BUFFER_BATCHES, WATCH_BUFFER_BYTES,
 };
 
 use crate::error::Error;
-use crate::memory::SharedMemory;
-use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
+use crate::memory::SharedCache;
+use crate::model::{Committed, Entry, Usage, Page, Revision, Transaction};
 use crate::store::Store;
-use crate::watch::{Earlier, Watch};
+use crate::watch::{HistorySource, Watch};
 use commit::{CommitPath, Committer};
 use directory_lock::DirectoryLock;
 use group_sizes::GroupSizes;
-use outage::Failing;
+use outage::FailureFlag;
 use sqlite::checkpoint;
 use sqlite::database::Database;
-use sqlite::history_reader::{PastChanges, PastOfPage};
+use sqlite::history_reader::{HistoryReader, PageSnapshot};
 use sqlite::wal_reservation::WalReservation;
 
 /// Name of the database file inside the store's directory.
 pub const DATABASE_FILE: &str = "store.db";
 
-/// A store in one directory of this machine, owned by one process at a time.
+/// A store in a local directory, owned by one process at a time.
 pub struct EmbeddedStore {
-    memory: SharedMemory,
+    memory: SharedCache,
     /// Dropped (and so closed) before the lock is released.
     commits: CommitPath,
     group_sizes: Arc<GroupSizes>,
-    failing: Failing,
+    failure_flag: FailureFlag,
     directory: PathBuf,
     _lock: DirectoryLock,
 }
 
 impl EmbeddedStore {
-    /// Opens (or creates) the store in `directory`, which this process then owns until the store is dropped or the process dies.
+    /// Opens or creates the store in `directory`, which stays locked until the store is dropped or
+    /// the process exits.
     ///
-    /// Errors: `InUse` when another process (or another handle in this one) owns it; `InvalidFormat` when the file is of a newer
-    /// version; `Backend` when it is unreadable.
+    /// # Errors
+    ///
+    /// Returns [`Error::InUse`] if another process or handle has the store open,
+    /// [`Error::InvalidFormat`] if the file is not a store or has a newer schema, [`Error::Backup`]
+    /// after an interrupted restore, and [`Error::Backend`] on I/O failure.
     pub fn open(directory: &Path, options: EmbeddedOptions) -> Result<Arc<Self>, Error> {
         directory_lock::create_private(directory, options.synced)?;
         let lock = DirectoryLock::acquire(directory)?;
-        backup::refuse_half_restored(directory)?;
+        backup::reject_partial_restore(directory)?;
         let file = directory.join(DATABASE_FILE);
         let (database, loaded) = Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
         let (reserved, next_row) = (loaded.reserved, loaded.next_row);
-        let memory = SharedMemory::new(loaded.into_memory());
+        let memory = SharedCache::new(loaded.into_memory());
         let mode = options.commit_mode;
-        // Simulations leave many stores behind, in memory; and what need not be synced is for one Job only.
-        let room = if options.synced && mode == CommitMode::Thread { WalReservation::take(&file) } else { None };
-        let checkpoints = checkpoint::start(&file, options.synced, room)?;
+        // Do not reserve space for simulations, which keep many stores in memory, or for unsynced
+        // stores, which serve a single Job.
+        let reservation = if options.synced && mode == CommitMode::Thread { WalReservation::reserve(&file) } else { None };
+        let checkpoints = checkpoint::start(&file, options.synced, reservation)?;
         let committer = Committer::new(database, memory.clone(), checkpoints, options, reserved, next_row);
         Ok(Arc::new(EmbeddedStore {
             memory,
             group_sizes: committer.group_sizes(),
-            failing: committer.failing(),
+            failure_flag: committer.failure_flag(),
             commits: CommitPath::start(committer, mode)?,
             directory: directory.to_path_buf(),
             _lock: lock,
@@ -86,12 +91,17 @@ impl EmbeddedStore {
         &self.directory
     }
 
-    /// Changes after `after` that are not in memory any more, up to `through`.
-    fn past(&self, prefix: &str, after: Revision, through: Revision) -> PastChanges {
-        PastChanges::new(&self.memory, &self.directory.join(DATABASE_FILE), prefix, after, through)
+    /// Returns a reader for the on-disk changes in `(after, through]`.
+    fn history_reader(&self, prefix: &str, after: Revision, through: Revision) -> HistoryReader {
+        HistoryReader::new(&self.memory, &self.directory.join(DATABASE_FILE), prefix, after, through)
     }
 
-    /// Syncs everything, ends all watches and refuses further calls with `Closed`. Also done on drop, which alone releases the directory.
+    /// Syncs all writes, ends all watches and makes further calls fail with [`Error::Closed`].
+    /// Dropping the store does the same and also unlocks the directory.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Backend`] if the final sync fails.
     pub async fn close(&self) -> Result<(), Error> {
         self.commits.close().await
     }
@@ -109,23 +119,23 @@ impl Store for EmbeddedStore {
         Ok((memory.entry(key).cloned(), revision))
     }
 
-    async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, at: Option<Revision>) -> Result<Page, Error> {
-        let (mut past, mut known) = (PastOfPage::new(start, limit), at.unwrap_or(Revision::MAX));
+    async fn list(&self, prefix: &str, start: Option<&str>, limit: usize, revision: Option<Revision>) -> Result<Page, Error> {
+        let (mut snapshot, mut read_through) = (PageSnapshot::new(start, limit), revision.unwrap_or(Revision::MAX));
         loop {
             let through = {
                 let memory = self.memory.read();
                 let through = memory.spilled_through();
-                if through <= known {
-                    return memory.list(prefix, start, limit, at, &past.past);
+                if through <= read_through {
+                    return memory.list(prefix, start, limit, revision, &snapshot.states);
                 }
                 through
             };
-            let mut missing = self.past(prefix, known, through);
-            while let Some(changes) = missing.read() {
-                changes?.into_iter().for_each(|change| past.undo(change));
+            let mut reader = self.history_reader(prefix, read_through, through);
+            while let Some(changes) = reader.read() {
+                changes?.into_iter().for_each(|change| snapshot.undo(change));
                 tokio::task::yield_now().await;
             }
-            known = through;
+            read_through = through;
         }
     }
 
@@ -133,7 +143,7 @@ impl Store for EmbeddedStore {
         self.commits.commit(transaction).await
     }
 
-    fn keeps_order(&self) -> bool {
+    fn preserves_order(&self) -> bool {
         true
     }
 
@@ -141,15 +151,15 @@ impl Store for EmbeddedStore {
         let mut memory = self.memory.write();
         let live = memory.watch(prefix, after)?;
         let through = memory.spilled_through();
-        Ok(if after < through { live.after(self.past(prefix, after, through)) } else { live })
+        Ok(if after < through { live.with_history(self.history_reader(prefix, after, through)) } else { live })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
         self.commits.compact(revision).await
     }
 
-    fn held(&self, directory: &str) -> Held {
-        self.memory.read().held(directory)
+    fn usage(&self, directory: &str) -> Usage {
+        self.memory.read().usage(directory)
     }
 
     fn size(&self, key: &str) -> usize {
@@ -157,6 +167,6 @@ impl Store for EmbeddedStore {
     }
 
     fn metrics(&self) -> String {
-        self.group_sizes.text() + &self.failing.text()
+        self.group_sizes.encode_metrics() + &self.failure_flag.encode_metrics()
     }
 }

@@ -1,95 +1,104 @@
-//! Limits of the embedded store, and the clock that it is given.
-//!
-//! In: choices of the opener. Out: named numbers. Never: a limit written down elsewhere.
+//! Options and limits of the embedded store.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::history::{HistoryLimits, ResidentLimits};
 
-/// Requests that wait for the committer before further callers wait for a slot.
-pub const QUEUED_REQUESTS: usize = 4096;
-/// A transaction takes one more of these slots for every so many bytes: its caller may have gone, and with it all that held others back.
+/// The capacity of the commit queue. Further callers wait for a slot.
+pub const MAX_QUEUED_REQUESTS: usize = 4096;
+/// A transaction takes one extra queue slot per this many bytes. This bounds memory even if callers
+/// are cancelled and release their own permits.
 pub const SLOT_BYTES: usize = 64 << 10;
-/// Transactions that one group commit (one sync) takes at most.
-pub const GROUP_TRANSACTIONS: usize = 1024;
-/// Bytes of keys and values after which a group takes no further transaction.
-pub const GROUP_BYTES: usize = 8 << 20;
-/// Transactions that get their sync although every processor has other work: less than half of the API server's seats for writes, so that
-/// some are prepared while the others are synced.
+/// The maximum number of transactions per group commit.
+pub const MAX_GROUP_TRANSACTIONS: usize = 1024;
+/// The key and value bytes at which a group stops accepting transactions.
+pub const MAX_GROUP_BYTES: usize = 8 << 20;
+/// The group size that triggers a sync even if all CPUs are busy. It is under half of the API
+/// server's write concurrency, so that some writes are prepared while others sync.
 pub const SMALL_GROUP_TRANSACTIONS: usize = 24;
-/// How long fewer wait for more, or for a processor that is idle.
+/// The maximum wait for a small group to fill or a CPU to become idle.
 pub const SMALL_GROUP_TIMEOUT: Duration = Duration::from_millis(8);
-/// A group of so many shows that many write: a few more than those seats, so controllers and nodes are among them.
+/// The group size that switches to large groups. It slightly exceeds the API server's write
+/// concurrency, which implies that controllers and nodes are writing too.
 pub const MANY_WRITERS: usize = 68;
-/// Transactions that a sync waits for where many write.
+/// The target group size when there are many writers.
 pub const LARGE_GROUP_TRANSACTIONS: usize = 96;
-/// How long fewer wait then.
+/// The maximum wait for a large group to fill.
 pub const LARGE_GROUP_TIMEOUT: Duration = Duration::from_millis(24);
-/// Syncs that wait for a large group after many were seen to write.
+/// The number of syncs that target a large group after many writers were observed.
 pub const LARGE_GROUP_SYNCS: usize = 32;
-/// Syncs in a row that wait for one to find that out.
+/// The number of consecutive syncs that target a large group during a trial.
 pub const TRIAL_SYNCS: usize = 2;
-/// Full small groups between two such trials.
+/// The number of full small groups between trials.
 pub const SMALL_GROUPS_BETWEEN_TRIALS: usize = 128;
-/// How long a relaxed write that nobody else's sync carries along may stay unsynced.
+/// The longest time that a relaxed write stays unsynced.
 pub const RELAXED_SYNC_DELAY: Duration = Duration::from_millis(100);
-/// Relaxed changes that may be unsynced; beyond, relaxed writes wait for the sync like all others.
-pub const RELAXED_UNSYNCED: usize = 1024;
-/// Revisions reserved durably ahead of relaxed writes, so that after a crash none that was shown is given out again.
+/// The maximum number of unsynced relaxed changes. Above it, relaxed writes wait for a sync like
+/// strict ones.
+pub const MAX_UNSYNCED_CHANGES: usize = 1024;
+/// The number of revisions durably reserved for relaxed writes, so that no published revision is
+/// reused after a crash.
 pub const RESERVED_REVISIONS: u64 = 10_000;
-/// Batches a watcher may be behind before it is told `Compacted` and dropped. A batch holds what one sync made visible.
+/// The number of batches that a watcher may lag before it receives `Compacted` and is dropped. A
+/// batch holds the changes of one sync.
 pub const WATCH_BUFFER_BATCHES: usize = 4096;
-/// Bytes of keys and values (plus a fixed cost per change) that may wait for a watcher before the next batch drops it in the same way.
+/// The bytes (keys, values and a fixed cost per change) that may be buffered for a watcher before
+/// it is dropped.
 pub const WATCH_BUFFER_BYTES: usize = 64 << 20;
-/// Changes kept for watches and for lists at a revision, on disk.
+/// The maximum number of changes kept on disk for watches and for lists at a revision.
 pub const HISTORY_CHANGES: usize = 500_000;
-/// Bytes of keys and values (plus a fixed cost per change) kept as history.
+/// The maximum size of the history: keys, values and a fixed cost per change.
 pub const HISTORY_BYTES: usize = 512 << 20;
-/// Age from which a change is forgotten although the other limits have room. The promise is 5 minutes (spec/api.md 6.4).
+/// The age at which changes are pruned regardless of the other limits. The API guarantees 5 minutes
+/// (spec/api.md 6.4).
 pub const HISTORY_AGE: Duration = Duration::from_secs(600);
-/// Revisions whose rows are deleted at a time, twice what a group adds. A busy minute grows old all at once, and its rows may have to be
-/// read from the disk first: all writes would wait for that.
-pub const FORGOTTEN_AT_ONCE: usize = 2 * GROUP_TRANSACTIONS;
-/// Bytes of the newest history that are also in memory, counted in the same way: who watches from further back is served from disk.
+/// The maximum number of revisions pruned per step, twice what a group adds. A burst of changes
+/// expires all at once, and deleting its rows may need disk reads that stall all writes.
+pub const PRUNE_BATCH_REVISIONS: usize = 2 * MAX_GROUP_TRANSACTIONS;
+/// The size of the recent history that is also kept in memory. Older changes are read from disk.
 pub const RESIDENT_BYTES: usize = 8 << 20;
-/// Age from which a change is on disk only.
+/// The age after which a change is kept only on disk.
 pub const RESIDENT_AGE: Duration = Duration::from_secs(15);
-/// Estimated growth of the write-ahead log after which it is copied into the database, beside the commit path.
+/// The estimated WAL growth that triggers a background checkpoint.
 pub const CHECKPOINT_BYTES: usize = 4 << 20;
-/// Size of the write-ahead log from which the committer itself restarts it between two groups. To write over a file costs less than to make
-/// it longer.
+/// The WAL size at which the committer restarts it between groups. Overwriting a file is cheaper
+/// than extending it.
 pub const WAL_RESTART_BYTES: u64 = 8 << 20;
-/// Checkpoints before such a restart. Each copies what came during the one before, so little is left for the time in which writes wait.
-pub const CHECKPOINTS_IN_A_ROW: usize = 3;
-/// Bytes that the file of the write-ahead log keeps when that is restarted.
+/// The number of consecutive checkpoints before a WAL restart. Each copies what was written during
+/// the previous one, leaving little to copy while writes are blocked.
+pub const CHECKPOINTS_BEFORE_RESTART: usize = 3;
+/// The maximum size of the WAL file after a restart.
 pub const WAL_LIMIT_BYTES: usize = 64 << 20;
-/// Bytes of the disk that the write-ahead log has before it needs them: so much can still be written when something else has filled it.
-pub const WAL_ROOM_BYTES: u64 = 16 << 20;
+/// Disk space preallocated for the WAL, which remains writable if the disk fills up.
+pub const WAL_RESERVED_BYTES: u64 = 16 << 20;
 
-/// Bytes of the file that may be unused, or a quarter of it if that is more: new changes go there. Beyond, it is made shorter.
-pub const UNUSED_BYTES: u64 = 8 << 20;
-/// Bytes by which the file is made shorter at a time, while no write waits.
-pub const VACUUM_BYTES: u64 = 1 << 20;
-/// Bytes in use up to which the file is rebuilt at once instead. They pass through memory and the write-ahead log, and writes wait.
-pub const REBUILT_BYTES: u64 = WAL_ROOM_BYTES;
+/// The database file is shrunk when its unused space exceeds both this and a quarter of its size.
+pub const MAX_UNUSED_BYTES: u64 = 8 << 20;
+/// The bytes reclaimed per incremental vacuum step while the store is idle.
+pub const VACUUM_STEP_BYTES: u64 = 1 << 20;
+/// A database that uses at most this many bytes is rebuilt instead of vacuumed incrementally. The
+/// data passes through memory and the WAL while writes are blocked.
+pub const MAX_REBUILD_BYTES: u64 = WAL_RESERVED_BYTES;
 
-/// Time since some fixed moment; must never go back.
+/// Returns the time since an arbitrary fixed point. Must be monotonic.
 pub type MonotonicClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Where commits are done.
+/// Selects the thread that commits transactions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum CommitMode {
-    /// In a thread of their own, in groups. What a server uses.
+    /// Commit in groups on a dedicated thread. Servers use this mode.
     #[default]
     Thread,
-    /// In the caller, one at a time; relaxed ones are synced by the next strict commit, or when a later commit finds them overdue. For
-    /// simulations on tokio's paused clock: that clock runs away to the next timer whenever a task waits for another thread, and runs would
-    /// not replay. A commit then blocks its task for the sync.
+    /// Commit one transaction at a time on the calling task, blocking it during the sync. Relaxed
+    /// writes are synced by the next strict commit, or by any commit once overdue.
+    ///
+    /// This keeps simulations deterministic: tokio's paused clock jumps to the next timer whenever
+    /// a task waits for another thread.
     Caller,
 }
 
-/// How an embedded store is opened. `default()` is what a server uses.
+/// Options for opening an embedded store. Servers use the defaults.
 #[derive(Clone)]
 pub struct EmbeddedOptions {
     /// See [`HISTORY_CHANGES`].
@@ -104,22 +113,23 @@ pub struct EmbeddedOptions {
     pub watch_buffer_batches: usize,
     /// See [`WATCH_BUFFER_BYTES`].
     pub watch_buffer_bytes: usize,
-    /// A new store begins at this revision (0: where new stores begin), so that a copy goes on where its source was.
+    /// The initial revision of a new store, or 0 for the default. Lets a copy continue from its
+    /// source's revision.
     pub first_revision: u64,
-    /// Whether acknowledged writes survive the machine's end. They need not where nobody opens the store again.
+    /// Whether acknowledged writes survive a power loss. Temporary stores can disable this.
     pub synced: bool,
     pub commit_mode: CommitMode,
     pub clock: MonotonicClock,
 }
 
 impl EmbeddedOptions {
-    pub(super) fn history(&self) -> HistoryLimits {
+    pub(super) fn history_limits(&self) -> HistoryLimits {
         let resident = Some(ResidentLimits { bytes: self.resident_bytes, age: RESIDENT_AGE });
         HistoryLimits {
             changes: self.history_changes,
             bytes: self.history_bytes,
             age: self.history_age,
-            at_once: FORGOTTEN_AT_ONCE,
+            prune_batch: PRUNE_BATCH_REVISIONS,
             resident,
         }
     }
@@ -142,8 +152,8 @@ impl Default for EmbeddedOptions {
     }
 }
 
-/// The machine's monotonic clock as a value: the only place in this crate that reads one.
-#[allow(clippy::disallowed_methods)] // Named adapter: the age of history is real time unless the opener passes its own clock.
+/// Returns the system's monotonic clock. This is the only place in the crate that reads it.
+#[allow(clippy::disallowed_methods)] // The default for the injectable clock.
 pub(crate) fn monotonic_clock() -> MonotonicClock {
     let start = std::time::Instant::now();
     Arc::new(move || start.elapsed())

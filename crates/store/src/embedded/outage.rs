@@ -1,7 +1,6 @@
-//! What the log and the metrics say while nothing can be written, as on a full disk.
+//! Reports write failures, such as a full disk, in logs and metrics.
 //!
-//! In: what became of each write. Out: a line for each new fault, and one when it is over. Never: the same line again for every try: there
-//! are ten in a second, for days.
+//! Only changes of state are logged, because writes may be retried ten times per second for days.
 
 use std::sync::{
     Arc,
@@ -14,42 +13,42 @@ use crate::error::Error;
 
 const NAME: &str = "piecework_store_writes_failing";
 
-/// Whether the last write has failed, for other threads.
+/// Whether the last write failed, shared between threads.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Failing(Arc<AtomicBool>);
+pub(super) struct FailureFlag(Arc<AtomicBool>);
 
-impl Failing {
-    /// In the Prometheus text format.
-    pub(super) fn text(&self) -> String {
+impl FailureFlag {
+    /// Encodes the flag as a gauge in the Prometheus text format.
+    pub(super) fn encode_metrics(&self) -> String {
         let value = u64::from(self.0.load(Ordering::Relaxed));
         encode_gauge(NAME, "1 if the latest write to disk failed, otherwise 0", value)
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outage {
-    /// The fault that was told last; None: writes work.
-    told: Option<String>,
-    pub(super) failing: Failing,
+pub(super) struct OutageReporter {
+    /// The last error logged, or `None` while writes succeed.
+    last_error: Option<String>,
+    pub(super) failure_flag: FailureFlag,
 }
 
-impl Outage {
-    pub(super) fn tell(&mut self, written: &Result<(), Error>) {
-        if !self.is_news(written) {
+impl OutageReporter {
+    pub(super) fn record(&mut self, result: &Result<(), Error>) {
+        if !self.update_last_error(result) {
             return;
         }
-        self.failing.0.store(written.is_err(), Ordering::Relaxed);
-        match &self.told {
-            Some(fault) => tracing::error!("nothing can be written: {fault}"),
-            None => tracing::info!("writes work again"),
+        self.failure_flag.0.store(result.is_err(), Ordering::Relaxed);
+        match &self.last_error {
+            Some(error) => tracing::error!("store writes are failing: {error}"),
+            None => tracing::info!("store writes have recovered"),
         }
     }
 
-    fn is_news(&mut self, written: &Result<(), Error>) -> bool {
-        let fault = written.as_ref().err().map(ToString::to_string);
-        let news = fault != self.told;
-        self.told = fault;
-        news
+    fn update_last_error(&mut self, result: &Result<(), Error>) -> bool {
+        let error = result.as_ref().err().map(ToString::to_string);
+        let changed = error != self.last_error;
+        self.last_error = error;
+        changed
     }
 }
 
@@ -58,12 +57,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_told_once_and_its_end_too() {
-        let mut outage = Outage::default();
+    fn reports_each_error_and_recovery_once() {
+        let mut outage = OutageReporter::default();
         let rows = [("", false), ("full", true), ("full", false), ("I/O error", true), ("", true), ("", false), ("full", true)];
-        for (number, (fault, news)) in rows.into_iter().enumerate() {
-            let written = if fault.is_empty() { Ok(()) } else { Err(Error::backend("write", fault)) };
-            assert_eq!(outage.is_news(&written), news, "{number}: {fault}");
+        for (index, (error, changed)) in rows.into_iter().enumerate() {
+            let result = if error.is_empty() { Ok(()) } else { Err(Error::backend("write", error)) };
+            assert_eq!(outage.update_last_error(&result), changed, "{index}: {error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Tables and scenarios for the embedded store: expectations, pages, watches, history, reopening, refusals.
+//! Tests of the embedded store: conformance, history limits, relaxed writes and crash recovery.
 #![allow(clippy::unwrap_used)]
 
 use std::path::Path;
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::model::{Expect, Op};
-use crate::tests::conformance::{self, compacted, delete, next, put, write};
+use crate::tests::conformance::{self, expect_compacted, delete, next_batch, put, write};
 use crate::tests::model;
 
 fn relaxed(ops: Vec<Op>) -> Transaction {
@@ -25,37 +25,37 @@ async fn set(store: &EmbeddedStore, key: &str, value: &str) -> Revision {
     conformance::set(store, key, value).await
 }
 
-async fn keys(store: &EmbeddedStore, prefix: &str, at: Option<Revision>) -> Result<Vec<String>, Error> {
-    conformance::keys(store, prefix, at).await
+async fn keys(store: &EmbeddedStore, prefix: &str, revision: Option<Revision>) -> Result<Vec<String>, Error> {
+    conformance::keys(store, prefix, revision).await
 }
 
-/// For tests that write much and do not care about a disk.
-fn in_memory() -> tempfile::TempDir {
+/// Creates a directory on tmpfs if available, for write-heavy tests.
+fn tmpfs_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-struct Directory(tempfile::TempDir);
+struct DiskBackend(tempfile::TempDir);
 
 #[async_trait::async_trait]
-impl conformance::Place for Directory {
+impl conformance::TestBackend for DiskBackend {
     async fn open(&self) -> Arc<dyn Store> {
         open(self.0.path())
     }
 
-    fn elsewhere(&self) -> Self {
-        Directory(tempfile::tempdir().unwrap())
+    fn fresh(&self) -> Self {
+        DiskBackend(tempfile::tempdir().unwrap())
     }
 }
 
 #[tokio::test]
-async fn does_what_every_backend_does() {
-    let place = Directory(tempfile::tempdir().unwrap());
-    assert_eq!(conformance::Place::open(&place).await.revision().await.unwrap(), 1);
-    conformance::all(&place).await;
+async fn passes_conformance_suite() {
+    let backend = DiskBackend(tempfile::tempdir().unwrap());
+    assert_eq!(conformance::TestBackend::open(&backend).await.revision().await.unwrap(), 1);
+    conformance::run_all(&backend).await;
 }
 
 #[tokio::test]
-async fn a_slow_watcher_is_told_and_dropped() {
+async fn slow_watcher_gets_compacted_error() {
     let directory = tempfile::tempdir().unwrap();
     let options = EmbeddedOptions { watch_buffer_batches: 2, ..EmbeddedOptions::default() };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
@@ -63,15 +63,15 @@ async fn a_slow_watcher_is_told_and_dropped() {
     let mut quick = store.watch("", 1).await.unwrap();
     for number in 2..=9 {
         assert_eq!(set(&store, "a", &number.to_string()).await, number);
-        assert_eq!(next(&mut quick).await, [("a".to_owned(), number, true)]);
+        assert_eq!(next_batch(&mut quick).await, [("a".to_owned(), number, true)]);
     }
-    // The buffer and the unused place for a replay held three batches.
-    assert_eq!(compacted(slow.recv().await.unwrap()), (1, 5));
+    // The buffer and the unused replay slot held three batches.
+    assert_eq!(expect_compacted(slow.recv().await.unwrap()), (1, 5));
     assert!(slow.recv().await.is_none());
 }
 
 #[tokio::test]
-async fn compaction_forgets_also_on_disk() {
+async fn compaction_deletes_rows() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for value in ["1", "2", "3"] {
@@ -86,7 +86,7 @@ async fn compaction_forgets_also_on_disk() {
     assert_eq!(rows, 1);
 }
 
-/// (limits, revisions of the eight writes that stay known as start of a watch)
+/// Each case sets one limit and gives the oldest watchable revision after eight writes.
 #[tokio::test]
 async fn history_is_bounded_by_count_bytes_and_age() {
     type Limit = fn(&mut EmbeddedOptions);
@@ -109,21 +109,21 @@ async fn history_is_bounded_by_count_bytes_and_age() {
             set(&store, "a", &value.to_string()).await;
         }
         for after in 1..=9 {
-            let known = store.watch("", after).await.is_ok();
-            assert_eq!(known, after >= oldest, "{name}: watch after {after}");
+            let available = store.watch("", after).await.is_ok();
+            assert_eq!(available, after >= oldest, "{name}: watch after {after}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_busy_time_is_forgotten_in_steps() {
-    let directory = in_memory();
+async fn prunes_expired_history_in_batches() {
+    let directory = tmpfs_dir();
     let seconds = Arc::new(AtomicU64::new(0));
     let clock = Arc::clone(&seconds);
     let clock = Arc::new(move || Duration::from_secs(clock.load(Ordering::Relaxed)));
     let options = EmbeddedOptions { clock, commit_mode: CommitMode::Caller, synced: false, ..EmbeddedOptions::default() };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
-    let step = super::options::FORGOTTEN_AT_ONCE as Revision;
+    let step = super::options::PRUNE_BATCH_REVISIONS as Revision;
     let mut last = 0;
     for value in 0..step + 10 {
         last = set(&store, "a", &value.to_string()).await;
@@ -135,63 +135,63 @@ async fn a_busy_time_is_forgotten_in_steps() {
     }
 }
 
-/// Who is far behind is served from disk, and told when even that is gone.
+/// A lagging watcher is served from disk, and gets `Compacted` once that history is pruned.
 #[tokio::test]
-async fn an_old_watch_reads_the_past_from_disk() {
-    let directory = in_memory();
+async fn watch_reads_old_history_from_disk() {
+    let directory = tmpfs_dir();
     let options = EmbeddedOptions { resident_bytes: 1000, history_changes: 600, ..EmbeddedOptions::default() };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
     for number in 0..500 {
         set(&store, if number % 2 == 0 { "/even" } else { "/odd" }, &number.to_string()).await;
     }
     assert!(store.memory.read().spilled_through() > 490);
-    let (mut follows, mut sleeps) = (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
+    let (mut active, mut idle) = (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
     let mut seen = Vec::new();
     while seen.len() < 250 {
-        seen.extend_from_slice(&follows.recv().await.unwrap().unwrap());
+        seen.extend_from_slice(&active.recv().await.unwrap().unwrap());
     }
     let values: Vec<String> =
         seen.iter().map(|change| String::from_utf8_lossy(&change.entry.as_ref().unwrap().value).into_owned()).collect();
     assert_eq!(values, (0..500).step_by(2).map(|number| number.to_string()).collect::<Vec<_>>());
     assert_eq!(seen[7].previous, seen[6].entry);
     set(&store, "/even", "new").await;
-    assert_eq!(next(&mut follows).await, [("/even".to_owned(), 502, true)]);
-    let batch = sleeps.recv().await.unwrap().unwrap();
+    assert_eq!(next_batch(&mut active).await, [("/even".to_owned(), 502, true)]);
+    let batch = idle.recv().await.unwrap().unwrap();
     assert_eq!((batch.len(), batch[0].revision), (128, 2));
     for number in 0..500 {
         set(&store, "/odd", &number.to_string()).await;
     }
-    assert_eq!(compacted(sleeps.recv().await.unwrap()), (129, 402));
-    assert!(sleeps.recv().await.is_none());
+    assert_eq!(expect_compacted(idle.recv().await.unwrap()), (129, 402));
+    assert!(idle.recv().await.is_none());
 }
 
 #[tokio::test]
-async fn a_large_past_on_disk_comes_in_portions() {
-    let directory = in_memory();
+async fn replays_large_disk_history_in_batches() {
+    let directory = tmpfs_dir();
     let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
-    conformance::a_large_past_comes_in_portions(&*store).await;
+    conformance::replays_large_history_in_batches(&*store).await;
 }
 
-/// The committer stands still where it reads the clock, as it does on a disk that does not answer.
+/// Blocks the committer in the clock callback to simulate a stalled disk.
 #[tokio::test]
-async fn a_write_that_nobody_waits_for_any_more_is_not_begun() {
-    let directory = in_memory();
-    let (disk, (stands, mut standing)) = (Arc::new(tokio::sync::Mutex::new(())), tokio::sync::mpsc::unbounded_channel());
-    let its_disk = Arc::clone(&disk);
+async fn skips_cancelled_writes() {
+    let directory = tmpfs_dir();
+    let (disk, (blocked_tx, mut blocked_rx)) = (Arc::new(tokio::sync::Mutex::new(())), tokio::sync::mpsc::unbounded_channel());
+    let committer_disk = Arc::clone(&disk);
     let clock = Arc::new(move || {
-        if its_disk.try_lock().is_err() {
-            stands.send(()).unwrap();
-            drop(its_disk.blocking_lock());
+        if committer_disk.try_lock().is_err() {
+            blocked_tx.send(()).unwrap();
+            drop(committer_disk.blocking_lock());
         }
         Duration::ZERO
     });
     let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { clock, ..EmbeddedOptions::default() }).unwrap();
     let frozen = disk.lock().await;
     tokio::join!(set(&store, "first", "x"), async {
-        standing.recv().await;
+        blocked_rx.recv().await;
         tokio::select! {
             biased;
-            _ = set(&store, "abandoned", "x") => panic!("the committer does not stand still"),
+            _ = set(&store, "abandoned", "x") => panic!("the committer should be blocked"),
             () = std::future::ready(()) => drop(frozen),
         }
     });
@@ -200,7 +200,7 @@ async fn a_write_that_nobody_waits_for_any_more_is_not_begun() {
 }
 
 #[tokio::test]
-async fn relaxed_writes_reach_the_disk_without_company() {
+async fn relaxed_writes_sync_after_delay() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     // The first one waits for the reservation's sync, the second one does not.
@@ -221,7 +221,7 @@ async fn relaxed_writes_reach_the_disk_without_company() {
 }
 
 #[tokio::test]
-async fn a_strict_write_carries_relaxed_ones_along() {
+async fn strict_write_syncs_earlier_relaxed_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     for number in 0..50 {
@@ -235,7 +235,7 @@ async fn a_strict_write_carries_relaxed_ones_along() {
 }
 
 #[tokio::test]
-async fn closed_means_closed() {
+async fn closed_store_rejects_operations() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     set(&store, "a", "1").await;
@@ -258,7 +258,7 @@ fn one_owner_per_directory() {
     let mode = std::fs::metadata(&directory).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
     match EmbeddedStore::open(&directory, EmbeddedOptions::default()).map(|_| ()) {
-        Err(Error::InUse(named)) => assert_eq!(named, directory),
+        Err(Error::InUse(path)) => assert_eq!(path, directory),
         other => panic!("expected InUse, got {other:?}"),
     }
     drop(store);
@@ -266,11 +266,11 @@ fn one_owner_per_directory() {
 }
 
 #[test]
-fn foreign_and_newer_files_are_refused() {
-    // (what is done to the file, words of the refusal)
+fn rejects_foreign_and_newer_files() {
+    // (SQL statement, expected error, whether the file starts as a store)
     let rows =
         [("PRAGMA user_version = 2", "written by a newer piecework", true), ("CREATE TABLE other (x)", "is not a piecework store", false)];
-    for (statement, words, is_store) in rows {
+    for (statement, expected, is_store) in rows {
         let directory = tempfile::tempdir().unwrap();
         if is_store {
             drop(open(directory.path()));
@@ -279,7 +279,7 @@ fn foreign_and_newer_files_are_refused() {
         connection.execute_batch(statement).unwrap();
         drop(connection);
         let error = EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).map(|_| ()).unwrap_err();
-        assert!(error.to_string().contains(words), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join(DATABASE_FILE), vec![b'x'; 8192]).unwrap();
@@ -287,60 +287,60 @@ fn foreign_and_newer_files_are_refused() {
     assert!(error.to_string().contains("not a database"), "{error}");
 }
 
-/// What a crash with reserved revisions outstanding leaves behind: the counter is ahead of the newest row.
-fn leave_as_after_a_crash(directory: &Path, reserved: Revision) {
+/// Simulates a crash with outstanding reserved revisions by moving the counter past the newest row.
+fn simulate_crash(directory: &Path, reserved: Revision) {
     let connection = rusqlite::Connection::open(directory.join(DATABASE_FILE)).unwrap();
     connection.execute("UPDATE counters SET value = ?1 WHERE name = 'reserved'", [reserved.cast_signed()]).unwrap();
 }
 
 #[tokio::test]
-async fn lost_revisions_are_never_given_out_again_nor_served() {
+async fn lost_revisions_are_not_reused_or_served() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     set(&store, "a", "1").await;
     set(&store, "a", "2").await;
     drop(store);
-    leave_as_after_a_crash(directory.path(), 100);
+    simulate_crash(directory.path(), 100);
     for reopened in [false, true] {
         let store = open(directory.path());
         let newest = if reopened { 102 } else { 101 };
         assert_eq!(store.revision().await.unwrap(), newest);
-        // (revision, whether it is known)
-        for (at, known) in [(2, true), (3, true), (4, false), (50, false), (100, false), (101, true)] {
-            let listed = keys(&store, "", Some(at)).await;
-            let watched = store.watch("", at).await;
-            if known {
-                assert_eq!(listed.unwrap(), ["a"], "{at}");
-                assert!(watched.is_ok(), "{at}");
+        // (revision, whether it is available)
+        for (revision, available) in [(2, true), (3, true), (4, false), (50, false), (100, false), (101, true)] {
+            let listed = keys(&store, "", Some(revision)).await;
+            let watched = store.watch("", revision).await;
+            if available {
+                assert_eq!(listed.unwrap(), ["a"], "{revision}");
+                assert!(watched.is_ok(), "{revision}");
             } else {
-                assert_eq!(compacted(listed), (at, 101));
-                assert_eq!(compacted(watched), (at, 101));
+                assert_eq!(expect_compacted(listed), (revision, 101));
+                assert_eq!(expect_compacted(watched), (revision, 101));
             }
         }
         if !reopened {
             assert_eq!(set(&store, "a", "3").await, 102);
             let mut watch = store.watch("", 3).await.unwrap();
-            assert_eq!(next(&mut watch).await, [("a".to_owned(), 102, true)]);
+            assert_eq!(next_batch(&mut watch).await, [("a".to_owned(), 102, true)]);
         } else {
             store.compact(101).await.unwrap();
-            assert_eq!(compacted(store.watch("", 50).await), (50, 101));
+            assert_eq!(expect_compacted(store.watch("", 50).await), (50, 101));
         }
     }
 }
 
-/// A database that refuses writes: nothing of a failed group is shown, and what was shown before is written later.
+/// A failed group is not published, and relaxed writes published earlier are persisted later.
 #[tokio::test]
-async fn a_failing_disk_shows_nothing_and_loses_nothing() {
+async fn failed_write_publishes_nothing_and_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(directory.path());
     set(&store, "a", "1").await;
-    // Reserves revisions, so that the next relaxed write is shown before its sync.
-    let shown = |key: &str| relaxed(vec![put(key, Expect::Absent, "x")]);
-    store.commit(shown("event/1")).await.unwrap();
+    // Reserve revisions, so that the next relaxed write is published before its sync.
+    let relaxed_put = |key: &str| relaxed(vec![put(key, Expect::Absent, "x")]);
+    store.commit(relaxed_put("event/1")).await.unwrap();
     let other = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
     other.execute_batch("ALTER TABLE changes RENAME TO hidden").unwrap();
     let mut watch = store.watch("", 3).await.unwrap();
-    assert_eq!(store.commit(shown("event/2")).await.unwrap().revision, 4);
+    assert_eq!(store.commit(relaxed_put("event/2")).await.unwrap().revision, 4);
     for _ in 0..2 {
         let failed = store.commit(write(vec![put("a", Expect::Revision(2), "2")])).await;
         assert!(matches!(failed, Err(Error::Backend(_))), "{failed:?}");
@@ -350,8 +350,8 @@ async fn a_failing_disk_shows_nothing_and_loses_nothing() {
     other.execute_batch("ALTER TABLE hidden RENAME TO changes").unwrap();
     let ops = vec![put("a", Expect::Revision(2), "3")];
     assert_eq!(store.commit(write(ops)).await.unwrap().revision, 5);
-    assert_eq!(next(&mut watch).await, [("event/2".to_owned(), 4, true)]);
-    assert_eq!(next(&mut watch).await, [("a".to_owned(), 5, true)]);
+    assert_eq!(next_batch(&mut watch).await, [("event/2".to_owned(), 4, true)]);
+    assert_eq!(next_batch(&mut watch).await, [("a".to_owned(), 5, true)]);
     drop(store);
     let store = open(directory.path());
     assert_eq!(keys(&store, "", None).await.unwrap(), ["a", "event/1", "event/2"]);
@@ -359,8 +359,8 @@ async fn a_failing_disk_shows_nothing_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn objects_move_together_after_much_work_and_stay_the_same() {
-    let directory = in_memory();
+async fn repack_preserves_entries() {
+    let directory = tmpfs_dir();
     let store = EmbeddedStore::open(directory.path(), EmbeddedOptions { resident_bytes: 0, ..EmbeddedOptions::default() }).unwrap();
     set(&store, "kept", "1").await;
     let before = store.get("kept").await.unwrap().0.unwrap();
@@ -369,47 +369,47 @@ async fn objects_move_together_after_much_work_and_stay_the_same() {
     }
     let after = store.get("kept").await.unwrap().0.unwrap();
     assert!(after == before && after.value.as_ptr() != before.value.as_ptr());
-    // Its row is still known: the past is read from there.
+    // The row ID must survive, because history is read through it.
     let changed = set(&store, "kept", "2").await;
     assert_eq!(store.list("kept", None, 0, Some(changed - 1)).await.unwrap().entries, [before]);
 }
 
-/// What a loss of power leaves of the write that was under way: it breaks off, or one of its sectors never reached the disk.
+/// A power loss can truncate the last write or corrupt one of its sectors.
 #[tokio::test]
-async fn a_torn_last_write_is_none() {
+async fn discards_torn_last_write() {
     const SECTOR: usize = 512;
     let log_name = format!("{DATABASE_FILE}-wal");
-    let directory = in_memory();
+    let directory = tmpfs_dir();
     let read = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
     let store = open(directory.path());
     let acknowledged = set(&store, "acknowledged", "1").await;
-    let whole = read(&log_name).len();
+    let committed_len = read(&log_name).len();
     let large = "x".repeat(20_000);
     store.commit(write(vec![put("left", Expect::Absent, &large), put("right", Expect::Absent, &large)])).await.unwrap();
     let (file, log) = (read(DATABASE_FILE), read(&log_name));
-    for at in (whole..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR]) {
+    for offset in (committed_len..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR]) {
         let mut garbled = log.clone();
-        garbled[at..at + SECTOR].fill(0xa5);
-        for torn in [&log[..at], &garbled] {
-            let after = in_memory();
+        garbled[offset..offset + SECTOR].fill(0xa5);
+        for torn in [&log[..offset], &garbled] {
+            let after = tmpfs_dir();
             std::fs::write(after.path().join(DATABASE_FILE), &file).unwrap();
             std::fs::write(after.path().join(&log_name), torn).unwrap();
-            assert_eq!(set(&open(after.path()), "next", "2").await, acknowledged + 1, "torn at {at}");
-            assert_eq!(keys(&open(after.path()), "", None).await.unwrap(), ["acknowledged", "next"], "torn at {at}");
+            assert_eq!(set(&open(after.path()), "next", "2").await, acknowledged + 1, "torn at {offset}");
+            assert_eq!(keys(&open(after.path()), "", None).await.unwrap(), ["acknowledged", "next"], "torn at {offset}");
         }
     }
 }
 
-/// The keys that the database has without its log.
-async fn checkpointed(directory: &Path) -> Vec<String> {
-    let alone = in_memory();
-    std::fs::copy(directory.join(DATABASE_FILE), alone.path().join(DATABASE_FILE)).unwrap();
-    keys(&open(alone.path()), "", None).await.unwrap()
+/// Returns the keys in the database file, ignoring the WAL.
+async fn checkpointed_keys(directory: &Path) -> Vec<String> {
+    let copy = tmpfs_dir();
+    std::fs::copy(directory.join(DATABASE_FILE), copy.path().join(DATABASE_FILE)).unwrap();
+    keys(&open(copy.path()), "", None).await.unwrap()
 }
 
 #[tokio::test]
-async fn the_log_starts_over_after_a_crash_and_after_a_refused_write() {
-    let (directory, crashed) = (in_memory(), in_memory());
+async fn restarts_wal_after_crash_and_failed_write() {
+    let (directory, crashed) = (tmpfs_dir(), tmpfs_dir());
     let store = open(directory.path());
     set(&store, "a", "1").await;
     let other = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
@@ -417,26 +417,26 @@ async fn the_log_starts_over_after_a_crash_and_after_a_refused_write() {
         std::fs::copy(directory.path().join(&name), crashed.path().join(&name)).unwrap();
     }
     let _reopened = open(crashed.path());
-    assert_eq!(checkpointed(crashed.path()).await, ["a"]);
+    assert_eq!(checkpointed_keys(crashed.path()).await, ["a"]);
 
     other.execute_batch("CREATE TRIGGER full BEFORE INSERT ON changes BEGIN SELECT raise(ABORT, 'full'); END").unwrap();
-    assert!(checkpointed(directory.path()).await.is_empty());
+    assert!(checkpointed_keys(directory.path()).await.is_empty());
     store.commit(write(vec![put("b", Expect::Absent, "1")])).await.unwrap_err();
-    assert_eq!(checkpointed(directory.path()).await, ["a"]);
+    assert_eq!(checkpointed_keys(directory.path()).await, ["a"]);
 }
 
-/// Under the paused clock a timer must not fire while a commit is under way, however long its sync takes.
+/// With a paused clock, no timer may fire during a commit, however long its sync takes.
 #[tokio::test(start_paused = true)]
-async fn commits_in_the_caller_leave_a_paused_clock_alone() {
+async fn caller_mode_does_not_advance_paused_clock() {
     let directory = tempfile::tempdir().unwrap();
     let options = EmbeddedOptions { commit_mode: CommitMode::Caller, ..EmbeddedOptions::default() };
     let store = EmbeddedStore::open(directory.path(), options).unwrap();
-    let begun = tokio::time::Instant::now();
+    let start = tokio::time::Instant::now();
     for number in 0..20 {
-        let written = tokio::time::timeout(Duration::from_secs(1), set(&store, "a", &number.to_string())).await;
-        assert_eq!(written.unwrap(), number + 2);
+        let result = tokio::time::timeout(Duration::from_secs(1), set(&store, "a", &number.to_string())).await;
+        assert_eq!(result.unwrap(), number + 2);
     }
-    assert_eq!(begun.elapsed(), Duration::ZERO);
+    assert_eq!(start.elapsed(), Duration::ZERO);
     store.compact(21).await.unwrap();
     store.close().await.unwrap();
     let ops = vec![put("a", Expect::Anything, "x")];
@@ -446,27 +446,27 @@ async fn commits_in_the_caller_leave_a_paused_clock_alone() {
     assert_eq!(open(directory.path()).revision().await.unwrap(), 21);
 }
 
-/// A store that keeps no more of its past in memory than this many bytes.
-struct Memory(CommitMode, usize, tempfile::TempDir);
+/// A store with the given commit mode and `resident_bytes`.
+struct TmpfsBackend(CommitMode, usize, tempfile::TempDir);
 
 #[async_trait::async_trait]
-impl conformance::Place for Memory {
+impl conformance::TestBackend for TmpfsBackend {
     async fn open(&self) -> Arc<dyn Store> {
         let options = EmbeddedOptions { commit_mode: self.0, resident_bytes: self.1, ..EmbeddedOptions::default() };
         EmbeddedStore::open(self.2.path(), options).unwrap()
     }
 
-    fn elsewhere(&self) -> Self {
-        Memory(self.0, self.1, in_memory())
+    fn fresh(&self) -> Self {
+        TmpfsBackend(self.0, self.1, tmpfs_dir())
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn answers_like_the_naive_model(in_caller in any::<bool>(), resident in 0..2000usize, steps in model::steps()) {
+    fn matches_reference_model(in_caller in any::<bool>(), resident in 0..2000usize, steps in model::steps()) {
         let mode = if in_caller { CommitMode::Caller } else { CommitMode::Thread };
-        let place = conformance::Place::elsewhere(&Memory(mode, resident, tempfile::tempdir().unwrap()));
-        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(model::run(&place, steps));
+        let backend = conformance::TestBackend::fresh(&TmpfsBackend(mode, resident, tempfile::tempdir().unwrap()));
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(model::run(&backend, steps));
     }
 }

@@ -1,7 +1,7 @@
-//! The members of an etcd cluster: one is used until it fails, then the next.
+//! A gRPC client that fails over between the members of an etcd cluster.
 //!
-//! In: requests. Out: answers, or a failure that says whether the request may have reached a member. Never: tries a request twice by itself
-//! that is not a read.
+//! Errors distinguish requests that were not sent from those with an unknown outcome. Only
+//! `Endpoints::read` retries, so its requests must be idempotent.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,28 +19,28 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use super::options::{
-    ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, FIRST_PAUSE, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, LONGEST_PAUSE, MESSAGE_BYTES,
+    ATTEMPT_TIMEOUT, CONNECT_TIMEOUT, EtcdOptions, INITIAL_BACKOFF, KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, MAX_BACKOFF, MAX_MESSAGE_BYTES,
     PAGE_BYTES,
 };
 use super::proto::{self, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::error::Error;
 
-/// etcd's words for a revision that is gone.
-const COMPACTED: &str = "required revision has been compacted";
-/// And for one that it has not given out, or not since it was set back.
-const FUTURE: &str = "required revision is a future revision";
+/// etcd's error message for a compacted revision.
+const COMPACTED_MESSAGE: &str = "required revision has been compacted";
+/// etcd's error message for a revision that it has not reached, for example after a restore.
+const FUTURE_REVISION_MESSAGE: &str = "required revision is a future revision";
 
-/// Why one member gave no answer.
+/// The failure of one request to one member.
 #[derive(Debug)]
-pub(super) enum Failed {
-    /// Nobody took the request.
+pub(super) enum CallError {
+    /// The request was not accepted, so it is safe to retry.
     NotSent(String),
-    /// The request may have been carried out.
+    /// The request may have been applied.
     Unknown(String),
-    /// The revision asked for is gone.
+    /// The requested revision is not available.
     Compacted,
-    /// Another try would end alike.
-    Refused(Error),
+    /// A permanent error that a retry would not fix.
+    Rejected(Error),
 }
 
 pub(super) struct Endpoints {
@@ -48,16 +48,16 @@ pub(super) struct Endpoints {
     names: String,
     current: AtomicUsize,
     has_certificate: bool,
-    /// Most bytes of one answer of a watch.
-    watch_bytes: usize,
-    /// Why nothing may be sent any more.
-    given_up: OnceLock<String>,
+    /// The maximum size of a watch response.
+    max_watch_bytes: usize,
+    /// Once set, all calls fail with this message.
+    disabled_reason: OnceLock<String>,
 }
 
-/// `http` without certificates is for members on this machine; everything else has TLS.
-fn endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
-    let wrong = |why: &str| Error::InvalidOptions(format!("etcd endpoint {url:?}: {why}"));
-    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| wrong("is not a URL like https://10.0.0.1:2379"))?;
+/// Parses an endpoint URL. TLS is required except on loopback.
+fn parse_endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
+    let invalid = |reason: &str| Error::InvalidOptions(format!("etcd endpoint {url:?}: {reason}"));
+    let endpoint = Endpoint::from_shared(url.to_owned()).map_err(|_| invalid("is not a URL like https://10.0.0.1:2379"))?;
     let (scheme, host) = (endpoint.uri().scheme_str().unwrap_or_default().to_owned(), endpoint.uri().host().unwrap_or_default().to_owned());
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
@@ -70,90 +70,90 @@ fn endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
         "http" => {
             let host = host.trim_start_matches('[').trim_end_matches(']');
             let loopback = host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
-            if loopback { Ok(endpoint) } else { Err(wrong("http is allowed on loopback only: use https")) }
+            if loopback { Ok(endpoint) } else { Err(invalid("http is allowed on loopback only: use https")) }
         }
         "https" => {
-            let ca = options.tls.ca.as_ref().ok_or_else(|| wrong("https needs the CA certificate of etcd (--etcd-ca)"))?;
+            let ca = options.tls.ca.as_ref().ok_or_else(|| invalid("https needs the CA certificate of etcd (--etcd-ca)"))?;
             let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
             if let Some((certificate, key)) = &options.tls.client {
                 tls = tls.identity(Identity::from_pem(certificate, key));
             }
-            endpoint.tls_config(tls).map_err(|error| wrong(&format_error_chain(&error)))
+            endpoint.tls_config(tls).map_err(|error| invalid(&format_error_chain(&error)))
         }
-        _ => Err(wrong("must begin with https:// (or http:// on loopback)")),
+        _ => Err(invalid("must begin with https:// (or http:// on loopback)")),
     }
 }
 
-fn failed(status: &Status) -> Failed {
+fn classify_status(status: &Status) -> CallError {
     let message = append_sources(status.message().to_owned(), std::error::Error::source(status));
-    if message.contains(COMPACTED) || message.contains(FUTURE) {
-        return Failed::Compacted;
+    if message.contains(COMPACTED_MESSAGE) || message.contains(FUTURE_REVISION_MESSAGE) {
+        return CallError::Compacted;
     }
     match status.code() {
-        Code::ResourceExhausted if message.contains("too many requests") => Failed::NotSent(message),
-        // A member that is still joining; from etcd 3.6 on with this code.
-        Code::FailedPrecondition if message.contains("not supported for learner") => Failed::NotSent(message),
-        Code::ResourceExhausted if message.contains("larger than max") => Failed::Refused(Error::TooLarge(message)),
-        Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => Failed::Refused(Error::TooLarge(message)),
+        Code::ResourceExhausted if message.contains("too many requests") => CallError::NotSent(message),
+        // The member is still joining. etcd 3.6 and later use this code.
+        Code::FailedPrecondition if message.contains("not supported for learner") => CallError::NotSent(message),
+        Code::ResourceExhausted if message.contains("larger than max") => CallError::Rejected(Error::TooLarge(message)),
+        Code::InvalidArgument | Code::OutOfRange if message.contains("too large") => CallError::Rejected(Error::TooLarge(message)),
         Code::InvalidArgument
         | Code::OutOfRange
         | Code::FailedPrecondition
         | Code::Unauthenticated
         | Code::PermissionDenied
         | Code::ResourceExhausted
-        | Code::Unimplemented => Failed::Refused(Error::Backend(format!("etcd: {message}"))),
+        | Code::Unimplemented => CallError::Rejected(Error::Backend(format!("etcd: {message}"))),
         _ => {
             let mut source = std::error::Error::source(status);
             while let Some(cause) = source {
                 if cause.is::<tonic::ConnectError>() {
-                    return Failed::NotSent(message);
+                    return CallError::NotSent(message);
                 }
                 source = cause.source();
             }
-            Failed::Unknown(message)
+            CallError::Unknown(message)
         }
     }
 }
 
-/// A member that has lost its cluster says so instead of answering from what it had.
-fn request<T>(message: T) -> Request<T> {
+/// Builds a request that a member without a leader rejects, instead of serving stale data.
+fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     request
 }
 
-/// Grows from try to try.
+/// Exponential backoff between retries.
 #[derive(Debug)]
-pub(super) struct Pause(Duration);
+pub(super) struct Backoff(Duration);
 
-impl Pause {
+impl Backoff {
     pub(super) fn new() -> Self {
-        Pause(FIRST_PAUSE)
+        Backoff(INITIAL_BACKOFF)
     }
 
     pub(super) async fn wait(&mut self) {
         sleep(self.0).await;
-        self.0 = (self.0 * 2).min(LONGEST_PAUSE);
+        self.0 = (self.0 * 2).min(MAX_BACKOFF);
     }
 }
 
 impl Endpoints {
     pub(super) fn new(options: &EtcdOptions) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
-            return Err(Error::InvalidOptions("no etcd endpoint is named".into()));
+            return Err(Error::InvalidOptions("no etcd endpoints were specified".into()));
         }
-        let channels = options.endpoints.iter().map(|url| Ok(endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
+        let channels = options.endpoints.iter().map(|url| Ok(parse_endpoint(url, options)?.connect_lazy())).collect::<Result<Vec<_>, Error>>()?;
         let (names, has_certificate) = (options.endpoints.join(","), options.tls.client.is_some());
-        let watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MESSAGE_BYTES);
-        Ok(Endpoints { channels, watch_bytes, names, current: AtomicUsize::new(0), has_certificate, given_up: OnceLock::new() })
+        let max_watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MAX_MESSAGE_BYTES);
+        Ok(Endpoints { channels, max_watch_bytes, names, current: AtomicUsize::new(0), has_certificate, disabled_reason: OnceLock::new() })
     }
 
-    /// Every further call fails with these words.
-    pub(super) fn give_up(&self, why: String) {
-        self.given_up.get_or_init(|| why);
+    /// Makes all further calls fail with `reason`.
+    pub(super) fn disable(&self, reason: String) {
+        self.disabled_reason.get_or_init(|| reason);
     }
 
-    /// For messages.
+    /// Returns the comma-separated endpoint URLs for error messages.
     pub(super) fn names(&self) -> &str {
         &self.names
     }
@@ -162,95 +162,97 @@ impl Endpoints {
         self.channels.len()
     }
 
-    fn member(&self) -> (usize, Grpc<Channel>) {
-        let number = self.current.load(Ordering::Relaxed) % self.channels.len();
-        let grpc = Grpc::new(self.channels[number].clone()).max_decoding_message_size(MESSAGE_BYTES);
-        (number, grpc)
+    fn current_member(&self) -> (usize, Grpc<Channel>) {
+        let index = self.current.load(Ordering::Relaxed) % self.channels.len();
+        let grpc = Grpc::new(self.channels[index].clone()).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        (index, grpc)
     }
 
-    /// Uses the next member from now on, unless somebody has moved on already.
-    pub(super) fn leave(&self, number: usize) {
-        let next = (number + 1) % self.channels.len();
-        let _ = self.current.compare_exchange(number, next, Ordering::Relaxed, Ordering::Relaxed);
+    /// Switches from member `index` to the next one, unless another task already has.
+    pub(super) fn fail_over(&self, index: usize) {
+        let next = (index + 1) % self.channels.len();
+        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// One try at the present member; a member that fails is left.
-    pub(super) async fn call<Q, A>(&self, path: &'static str, message: Q) -> Result<A, Failed>
+    /// Sends one request to the current member, and fails over on a transient error.
+    pub(super) async fn call<Q, A>(&self, path: &'static str, message: Q) -> Result<A, CallError>
     where
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        if let Some(why) = self.given_up.get() {
-            return Err(Failed::Refused(Error::Unavailable(why.clone())));
+        if let Some(reason) = self.disabled_reason.get() {
+            return Err(CallError::Rejected(Error::Unavailable(reason.clone())));
         }
-        let (number, mut grpc) = self.member();
+        let (index, mut grpc) = self.current_member();
         let attempt = async {
-            grpc.ready().await.map_err(|error| Failed::NotSent(format_error_chain(&error)))?;
-            let answer = grpc.unary(request(message), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default()).await;
-            answer.map(tonic::Response::into_inner).map_err(|status| failed(&status))
+            grpc.ready().await.map_err(|error| CallError::NotSent(format_error_chain(&error)))?;
+            let response = grpc.unary(require_leader(message), PathAndQuery::from_static(path), ProstCodec::<Q, A>::default()).await;
+            response.map(tonic::Response::into_inner).map_err(|status| classify_status(&status))
         };
-        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(Failed::Unknown("no answer in time".into())));
-        if let Err(Failed::NotSent(_) | Failed::Unknown(_)) = &outcome {
-            self.leave(number);
+        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
+        if let Err(CallError::NotSent(_) | CallError::Unknown(_)) = &outcome {
+            self.fail_over(index);
         }
         outcome
     }
 
-    /// Tries a read until somebody answers or `deadline` has passed. None: the revision asked for is gone.
+    /// Retries an idempotent request until `deadline` has elapsed. Returns `None` if the requested
+    /// revision is not available.
     pub(super) async fn read<Q, A>(&self, path: &'static str, message: Q, deadline: Duration) -> Result<Option<A>, Error>
     where
         Q: Message + Clone + 'static,
         A: Message + Default + 'static,
     {
-        let begun = Instant::now();
-        let mut pause = Pause::new();
-        let mut tries = 0;
+        let start = Instant::now();
+        let mut backoff = Backoff::new();
+        let mut attempts = 0;
         loop {
             match self.call(path, message.clone()).await {
-                Ok(answer) => return Ok(Some(answer)),
-                Err(Failed::Compacted) => return Ok(None),
-                Err(Failed::Refused(error)) => return Err(error),
-                Err(Failed::NotSent(why) | Failed::Unknown(why)) if begun.elapsed() >= deadline => {
-                    let hung_up = self.has_certificate && ["connection closed", "broken pipe"].iter().any(|words| why.contains(words));
-                    let hint = if hung_up { " (has --etcd-cert expired? etcd says why it refuses one only in its own log)" } else { "" };
-                    return Err(Error::Unavailable(format!("etcd at {}: {why}{hint}", self.names)));
+                Ok(response) => return Ok(Some(response)),
+                Err(CallError::Compacted) => return Ok(None),
+                Err(CallError::Rejected(error)) => return Err(error),
+                Err(CallError::NotSent(reason) | CallError::Unknown(reason)) if start.elapsed() >= deadline => {
+                    let connection_closed = self.has_certificate && ["connection closed", "broken pipe"].iter().any(|fragment| reason.contains(fragment));
+                    let hint = if connection_closed { " (has --etcd-cert expired? check the etcd log for certificate errors)" } else { "" };
+                    return Err(Error::Unavailable(format!("etcd at {}: {reason}{hint}", self.names)));
                 }
                 Err(_) => {
-                    tries += 1;
-                    if tries % self.channels.len() == 0 {
-                        pause.wait().await;
+                    attempts += 1;
+                    if attempts % self.channels.len() == 0 {
+                        backoff.wait().await;
                     }
                 }
             }
         }
     }
 
-    /// Opens a watch at the present member. Out: its number (to leave it) and the answers.
-    pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<(usize, Streaming<WatchResponse>), Failed> {
-        let (number, grpc) = self.member();
-        let mut grpc = grpc.max_decoding_message_size(self.watch_bytes);
+    /// Opens a watch on the current member. Returns the member's index, for `fail_over`, and the
+    /// response stream.
+    pub(super) async fn watch(&self, create: WatchCreateRequest) -> Result<(usize, Streaming<WatchResponse>), CallError> {
+        let (index, grpc) = self.current_member();
+        let mut grpc = grpc.max_decoding_message_size(self.max_watch_bytes);
         // The request stream stays open: closing it would end the watch.
         let requests = tokio_stream::once(WatchRequest { create_request: Some(create) }).chain(tokio_stream::pending());
         let attempt = async {
-            grpc.ready().await.map_err(|error| Failed::NotSent(format_error_chain(&error)))?;
+            grpc.ready().await.map_err(|error| CallError::NotSent(format_error_chain(&error)))?;
             let codec = ProstCodec::<WatchRequest, WatchResponse>::default();
-            let answers = grpc.streaming(request(requests), PathAndQuery::from_static(proto::WATCH), codec).await;
-            answers.map(tonic::Response::into_inner).map_err(|status| failed(&status))
+            let responses = grpc.streaming(require_leader(requests), PathAndQuery::from_static(proto::WATCH), codec).await;
+            responses.map(tonic::Response::into_inner).map_err(|status| classify_status(&status))
         };
-        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(Failed::Unknown("no answer in time".into())));
+        let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await.unwrap_or_else(|_| Err(CallError::Unknown("request timed out".into())));
         match outcome {
-            Ok(answers) => Ok((number, answers)),
+            Ok(responses) => Ok((index, responses)),
             Err(failure) => {
-                self.leave(number);
+                self.fail_over(index);
                 Err(failure)
             }
         }
     }
 }
 
-/// A stream that ended with this.
-pub(super) fn ended(status: &Status) -> Failed {
-    failed(status)
+/// Classifies the status that ended a watch stream.
+pub(super) fn classify_stream_error(status: &Status) -> CallError {
+    classify_status(status)
 }
 
 #[cfg(test)]
@@ -258,8 +260,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
-        // (endpoint, whether a CA is given, words of the refusal)
+    fn validates_endpoints() {
+        // (endpoint, whether a CA is set, expected error)
         let rows = [
             ("http://127.0.0.1:2379", false, None),
             ("http://[::1]:2379", false, None),
@@ -270,37 +272,37 @@ mod tests {
             ("ftp://127.0.0.1:2379", false, Some("must begin with https://")),
             ("http://exa mple", false, Some("is not a URL")),
         ];
-        for (url, ca, refused) in rows {
+        for (url, ca, expected_error) in rows {
             let mut options = EtcdOptions::new(vec![url.into()], "test".into());
             options.tls.ca = ca.then(String::new);
-            match (endpoint(url, &options), refused) {
+            match (parse_endpoint(url, &options), expected_error) {
                 (Ok(_), None) => {}
-                (Err(error), Some(words)) => assert!(error.to_string().contains(words), "{url}: {error}"),
+                (Err(error), Some(fragment)) => assert!(error.to_string().contains(fragment), "{url}: {error}"),
                 (outcome, _) => panic!("{url}: {:?}", outcome.map(drop)),
             }
         }
     }
 
     #[test]
-    fn failures_say_what_may_have_happened() {
-        // (status, what it means)
-        type Row = (Status, fn(&Failed) -> bool);
+    fn classifies_grpc_statuses() {
+        // (status, expected classification)
+        type Row = (Status, fn(&CallError) -> bool);
         let rows: [Row; 8] = [
-            (Status::failed_precondition("etcdserver: rpc not supported for learner"), |failed| matches!(failed, Failed::NotSent(_))),
-            (Status::resource_exhausted("grpc: received message larger than max (2 vs. 1)"), |failed| {
-                matches!(failed, Failed::Refused(Error::TooLarge(_)))
+            (Status::failed_precondition("etcdserver: rpc not supported for learner"), |error| matches!(error, CallError::NotSent(_))),
+            (Status::resource_exhausted("grpc: received message larger than max (2 vs. 1)"), |error| {
+                matches!(error, CallError::Rejected(Error::TooLarge(_)))
             }),
-            (Status::unavailable("etcdserver: leader changed"), |failed| matches!(failed, Failed::Unknown(_))),
-            (Status::resource_exhausted("etcdserver: too many requests"), |failed| matches!(failed, Failed::NotSent(_))),
-            (Status::resource_exhausted("etcdserver: mvcc: database space exceeded"), |failed| {
-                matches!(failed, Failed::Refused(Error::Backend(_)))
+            (Status::unavailable("etcdserver: leader changed"), |error| matches!(error, CallError::Unknown(_))),
+            (Status::resource_exhausted("etcdserver: too many requests"), |error| matches!(error, CallError::NotSent(_))),
+            (Status::resource_exhausted("etcdserver: mvcc: database space exceeded"), |error| {
+                matches!(error, CallError::Rejected(Error::Backend(_)))
             }),
-            (Status::invalid_argument("etcdserver: request is too large"), |failed| matches!(failed, Failed::Refused(Error::TooLarge(_)))),
-            (Status::out_of_range("etcdserver: mvcc: required revision has been compacted"), |failed| matches!(failed, Failed::Compacted)),
-            (Status::unknown("h2 protocol error"), |failed| matches!(failed, Failed::Unknown(_))),
+            (Status::invalid_argument("etcdserver: request is too large"), |error| matches!(error, CallError::Rejected(Error::TooLarge(_)))),
+            (Status::out_of_range("etcdserver: mvcc: required revision has been compacted"), |error| matches!(error, CallError::Compacted)),
+            (Status::unknown("h2 protocol error"), |error| matches!(error, CallError::Unknown(_))),
         ];
-        for (status, holds) in rows {
-            assert!(holds(&failed(&status)), "{status}");
+        for (status, is_expected) in rows {
+            assert!(is_expected(&classify_status(&status)), "{status}");
         }
     }
 }

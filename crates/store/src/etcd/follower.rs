@@ -1,7 +1,7 @@
-//! Feeds the memory: everything once, then every change, from whatever member answers.
+//! Keeps the in-memory cache in sync with etcd by loading a snapshot and then watching.
 //!
-//! In: pages and watch answers. Out: published groups, in etcd's order, with nothing left out and nothing twice. Never: shows half of a
-//! transaction; goes on after a hole: if changes are lost to a compaction, everything is read again and watchers are told.
+//! Transactions are published whole, in order and exactly once. If changes are lost to a compaction
+//! or restore, the cache is reloaded and watchers receive `Compacted`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,110 +9,114 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
-use super::endpoints::{Failed, Pause, ended};
+use super::endpoints::{CallError, Backoff, classify_stream_error};
 use super::layout::get;
 use super::options::{
-    ATTEMPT_TIMEOUT, COMPACT_BYTES, FEWEST_PAGE_ENTRIES, LONGEST_STALL, OPEN_DEADLINE, PAGE_BYTES, PAGE_ENTRIES, READ_DEADLINE,
-    REPLAYED_REVISIONS, STALL,
+    ATTEMPT_TIMEOUT, COMPACT_BYTES, MIN_PAGE_ENTRIES, MAX_STALL_TIMEOUT, OPEN_DEADLINE, PAGE_BYTES, MAX_PAGE_ENTRIES, READ_DEADLINE,
+    MAX_REPLAY_REVISIONS, STALL_TIMEOUT,
 };
 use super::proto::{self, Event, EventType, RangeRequest, RangeResponse, WatchCreateRequest};
-use super::shared::Shared;
+use super::shared::SharedState;
 use crate::error::Error;
 use crate::model::{Change, Entry};
-use crate::record::Recorded;
+use crate::record::RecordedChange;
 
 /// Why a watch ended.
 #[derive(Debug)]
-enum End {
-    /// The member went away, or has lost its cluster.
-    Lost(String),
-    /// Readers wait and nothing comes.
+enum WatchEnd {
+    /// The member is unreachable or has no leader.
+    Disconnected(String),
+    /// Readers are waiting, but no events arrive.
     Stalled,
-    /// What follows is not known any more, or etcd was set back.
-    Hole,
-    /// What follows is more than history has room for, and etcd sends it in one piece.
-    TooMuch,
+    /// The next changes were compacted, or etcd was rolled back.
+    Gap,
+    /// A single response exceeds the history size limit.
+    TooLarge,
 }
 
-/// How far the memory has followed.
+/// The cache's position in etcd's history.
 #[derive(Debug)]
 pub(super) struct Position {
-    /// etcd's first revision that is not in the memory.
+    /// The first etcd revision that is not in the cache.
     next: i64,
-    /// Of the last transaction before it. An etcd that was set back and went on gives out the same revisions, but to other transactions.
-    identifier: Bytes,
-    /// Bytes of values that have come since a compaction was last asked for.
+    /// The ID of the last transaction before `next`. It detects a restored etcd that has reused the
+    /// same revisions.
+    transaction_id: Bytes,
+    /// Value bytes received since the last compaction request.
     growth: usize,
 }
 
-/// Reads the state of a revision as old as history allows (so that watchers of an earlier process can go on) into the memory.
-pub(super) async fn load(shared: &Shared) -> Result<Position, Error> {
-    load_from(shared, oldest(shared).await?).await
+/// Loads a snapshot at the oldest replayable revision, so that clients of a previous server process
+/// can resume their watches.
+pub(super) async fn load(shared: &SharedState) -> Result<Position, Error> {
+    load_from(shared, replay_start_revision(shared).await?).await
 }
 
-async fn load_from(shared: &Shared, mut base: i64) -> Result<Position, Error> {
+async fn load_from(shared: &SharedState, mut base: i64) -> Result<Position, Error> {
     loop {
-        if let Some((entries, identifier)) = entries(shared, base).await? {
+        if let Some((entries, transaction_id)) = read_snapshot(shared, base).await? {
             let revision = shared.layout.revision(base);
             shared.memory.write().reset(entries.into_iter(), revision);
-            shared.outcomes.miss();
+            shared.tracker.mark_all_unknown();
             shared.newest.send_replace(revision);
-            return Ok(Position { next: base + 1, identifier, growth: 0 });
+            return Ok(Position { next: base + 1, transaction_id, growth: 0 });
         }
-        // Other servers compact all the time: whoever needs longer than they pause does without history.
-        base = present(shared).await?;
+        // Another server compacted `base` during the load. Retry at the current revision, without
+        // history.
+        base = current_revision(shared).await?;
     }
 }
 
-/// The oldest revision whose state is known and whose changes since are not too many.
-async fn oldest(shared: &Shared) -> Result<i64, Error> {
-    let at = RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
-    let known: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, at, OPEN_DEADLINE).await?;
-    let base = match known {
+/// Returns the oldest available revision within the replay limit.
+async fn replay_start_revision(shared: &SharedState) -> Result<i64, Error> {
+    let request = RangeRequest { revision: shared.format.create_revision, ..get(shared.layout.newest()) };
+    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?;
+    let base = match response {
         Some(_) => shared.format.create_revision,
-        None => compacted(shared).await?,
+        None => compacted_revision(shared).await?,
     };
-    Ok(base.max(present(shared).await? - i64::try_from(REPLAYED_REVISIONS).unwrap_or(i64::MAX)).max(shared.format.create_revision))
+    Ok(base.max(current_revision(shared).await? - i64::try_from(MAX_REPLAY_REVISIONS).unwrap_or(i64::MAX)).max(shared.format.create_revision))
 }
 
-async fn present(shared: &Shared) -> Result<i64, Error> {
-    let answer: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
-    Ok(proto::revision(answer.unwrap_or_default().header.as_ref()))
+async fn current_revision(shared: &SharedState) -> Result<i64, Error> {
+    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.layout.newest()), OPEN_DEADLINE).await?;
+    Ok(proto::revision(response.unwrap_or_default().header.as_ref()))
 }
 
-/// The revision up to which etcd was compacted. It is told to a watch that begins before it.
-async fn compacted(shared: &Shared) -> Result<i64, Error> {
+/// Returns etcd's compacted revision, which etcd reports to a watch that starts before it.
+async fn compacted_revision(shared: &SharedState) -> Result<i64, Error> {
     let create =
         WatchCreateRequest { key: shared.layout.newest(), start_revision: shared.format.create_revision, ..WatchCreateRequest::default() };
-    let mut pause = Pause::new();
+    let mut backoff = Backoff::new();
     for _ in 0..shared.endpoints.len() * 2 {
-        if let Ok((number, mut answers)) = shared.endpoints.watch(create.clone()).await {
-            while let Ok(Ok(Some(answer))) = timeout(ATTEMPT_TIMEOUT, answers.message()).await {
-                if answer.compact_revision > 0 {
-                    return Ok(answer.compact_revision);
+        if let Ok((member, mut responses)) = shared.endpoints.watch(create.clone()).await {
+            while let Ok(Ok(Some(response))) = timeout(ATTEMPT_TIMEOUT, responses.message()).await {
+                if response.compact_revision > 0 {
+                    return Ok(response.compact_revision);
                 }
-                // The revision was not gone but still to come: etcd was set back.
-                if !answer.events.is_empty() {
+                // The revision was in the future, not compacted: etcd was rolled back.
+                if !response.events.is_empty() {
                     break;
                 }
             }
-            shared.endpoints.leave(number);
+            shared.endpoints.fail_over(member);
         }
-        pause.wait().await;
+        backoff.wait().await;
     }
-    Err(Error::Unavailable(format!("etcd at {} does not say how far it is compacted", shared.endpoints.names())))
+    Err(Error::Unavailable(format!("failed to get the compacted revision from etcd at {}", shared.endpoints.names())))
 }
 
-/// All entries as of `revision`, and the identifier of the last transaction; None: it is gone.
-async fn entries(shared: &Shared, revision: i64) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
+/// Returns all entries at `revision` and the last transaction ID, or `None` if the revision is not
+/// available.
+async fn read_snapshot(shared: &SharedState, revision: i64) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
     let (mut key, range_end) = shared.layout.range();
-    let (mut found, mut identifier, mut limit) = (Vec::new(), Bytes::new(), PAGE_ENTRIES);
+    let (mut entries, mut transaction_id, mut limit) = (Vec::new(), Bytes::new(), MAX_PAGE_ENTRIES);
     loop {
         let request = RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
-        // etcd counts entries only. A page that does not come in time may be one of large objects.
-        let page: Option<RangeResponse> = if limit > FEWEST_PAGE_ENTRIES {
+        // etcd limits pages only by entry count, so a failed page may have been too large.
+        let page: Option<RangeResponse> = if limit > MIN_PAGE_ENTRIES {
             let Ok(page) = shared.endpoints.call(proto::RANGE, request).await else {
-                limit = FEWEST_PAGE_ENTRIES;
+                limit = MIN_PAGE_ENTRIES;
                 continue;
             };
             Some(page)
@@ -120,180 +124,182 @@ async fn entries(shared: &Shared, revision: i64) -> Result<Option<(Vec<Entry>, B
             shared.endpoints.read(proto::RANGE, request, OPEN_DEADLINE).await?
         };
         let Some(page) = page else { return Ok(None) };
-        found.extend(page.kvs.iter().filter_map(|pair| shared.layout.entry(pair)));
+        entries.extend(page.kvs.iter().filter_map(|pair| shared.layout.entry(pair)));
         if let Some(pair) = page.kvs.iter().find(|pair| shared.layout.is_newest(&pair.key)) {
-            identifier = Bytes::copy_from_slice(&pair.value);
+            transaction_id = Bytes::copy_from_slice(&pair.value);
         }
         limit = next_page_entries(page.kvs.len(), page.kvs.iter().map(|pair| pair.value.len()).sum());
         match page.kvs.last() {
             Some(last) if page.more => key = [&last.key[..], &[0]].concat(),
-            _ => return Ok(Some((found, identifier))),
+            _ => return Ok(Some((entries, transaction_id))),
         }
     }
 }
 
-/// How many entries are asked for after a page with so many entries and bytes.
+/// Returns the next page's entry limit, based on the size of the previous page.
 fn next_page_entries(entries: usize, bytes: usize) -> i64 {
-    i64::try_from(PAGE_BYTES * entries / bytes.max(1)).unwrap_or(i64::MAX).clamp(FEWEST_PAGE_ENTRIES, PAGE_ENTRIES)
+    i64::try_from(PAGE_BYTES * entries / bytes.max(1)).unwrap_or(i64::MAX).clamp(MIN_PAGE_ENTRIES, MAX_PAGE_ENTRIES)
 }
 
-/// Follows until dropped, or until the store is another one.
-pub(super) async fn follow(shared: Arc<Shared>, mut position: Position) {
-    let (mut pause, mut patience) = (Pause::new(), STALL);
+/// Watches etcd until cancelled, or until the store in etcd is replaced.
+pub(super) async fn follow(shared: Arc<SharedState>, mut position: Position) {
+    let (mut backoff, mut stall_timeout) = (Backoff::new(), STALL_TIMEOUT);
     loop {
         let before = position.next;
-        let end = watch(&shared, &mut position, patience).await;
-        patience = patience_after(&end, position.next != before, patience);
+        let end = watch(&shared, &mut position, stall_timeout).await;
+        stall_timeout = next_stall_timeout(&end, position.next != before, stall_timeout);
         match end {
-            End::Stalled => tracing::info!("no changes come from etcd, watching another member"),
-            End::Lost(why) => {
-                tracing::debug!(why, "the watch of etcd ended, opening it again");
+            WatchEnd::Stalled => tracing::info!("etcd watch stalled; switching to another member"),
+            WatchEnd::Disconnected(reason) => {
+                tracing::debug!(reason, "etcd watch ended; reconnecting");
                 if position.next != before {
-                    pause = Pause::new();
+                    backoff = Backoff::new();
                 }
-                pause.wait().await;
+                backoff.wait().await;
             }
-            End::Hole | End::TooMuch => match load_again(&shared, &end).await {
-                Ok(None) => return give_up(&shared),
+            WatchEnd::Gap | WatchEnd::TooLarge => match reload(&shared, &end).await {
+                Ok(None) => return disable_store(&shared),
                 Ok(Some(loaded)) => {
-                    tracing::warn!(revision = loaded.next - 1, "changes in etcd were missed, everything was read again");
+                    tracing::warn!(revision = loaded.next - 1, "missed changes in etcd; reloaded the store");
                     position = loaded;
                     if position.next == before {
-                        pause.wait().await;
+                        backoff.wait().await;
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "etcd cannot be read");
-                    pause.wait().await;
+                    tracing::warn!(%error, "failed to reload the store from etcd");
+                    backoff.wait().await;
                 }
             },
         }
     }
 }
 
-/// None: what etcd holds now is another store.
-async fn load_again(shared: &Shared, end: &End) -> Result<Option<Position>, Error> {
-    let answer: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
-    match answer.unwrap_or_default().kvs.first() {
-        None => Err(shared.lost()),
+/// Reloads the cache. Returns `None` if etcd now contains a different store.
+async fn reload(shared: &SharedState, end: &WatchEnd) -> Result<Option<Position>, Error> {
+    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, get(shared.format.key.to_vec()), READ_DEADLINE).await?;
+    match response.unwrap_or_default().kvs.first() {
+        None => Err(shared.store_missing_error()),
         Some(format) if *format != shared.format => Ok(None),
-        Some(_) if matches!(end, End::TooMuch) => load_from(shared, present(shared).await?).await.map(Some),
+        Some(_) if matches!(end, WatchEnd::TooLarge) => load_from(shared, current_revision(shared).await?).await.map(Some),
         Some(_) => load(shared).await.map(Some),
     }
 }
 
-/// Its revisions and its authority are not those that this process knows, and it may be half a copy.
-fn give_up(shared: &Shared) {
-    let why = format!("etcd at {} holds another piecework store than before: restart this server", shared.endpoints.names());
-    tracing::error!("{why}");
-    shared.endpoints.give_up(why);
+/// Stops serving. The new store has different revisions and a different CA, and may be an
+/// incomplete copy.
+fn disable_store(shared: &SharedState) {
+    let reason = format!("the piecework store in etcd at {} was replaced; restart this server", shared.endpoints.names());
+    tracing::error!("{reason}");
+    shared.endpoints.disable(reason);
     shared.memory.write().close();
 }
 
-/// How long the next watch may be silent. From far back the first answer takes long, whoever is asked: etcd looks through all that is
-/// missing before it sends some of it.
-fn patience_after(end: &End, brought: bool, patience: Duration) -> Duration {
+/// Returns the stall timeout for the next watch. It backs off because a watch from an old revision
+/// is slow to start on any member: etcd scans all missed changes before sending any.
+fn next_stall_timeout(end: &WatchEnd, made_progress: bool, stall_timeout: Duration) -> Duration {
     match end {
-        _ if brought => STALL,
-        End::Stalled => (patience * 2).min(LONGEST_STALL),
-        End::Lost(_) | End::Hole | End::TooMuch => patience,
+        _ if made_progress => STALL_TIMEOUT,
+        WatchEnd::Stalled => (stall_timeout * 2).min(MAX_STALL_TIMEOUT),
+        WatchEnd::Disconnected(_) | WatchEnd::Gap | WatchEnd::TooLarge => stall_timeout,
     }
 }
 
-async fn watch(shared: &Shared, position: &mut Position, patience: Duration) -> End {
-    match goes_on(shared, position).await {
+async fn watch(shared: &SharedState, position: &mut Position, stall_timeout: Duration) -> WatchEnd {
+    match can_resume(shared, position).await {
         Ok(true) => {}
-        Ok(false) => return End::Hole,
-        Err(error) => return End::Lost(error.to_string()),
+        Ok(false) => return WatchEnd::Gap,
+        Err(error) => return WatchEnd::Disconnected(error.to_string()),
     }
     let (key, range_end) = shared.layout.range();
     let create = WatchCreateRequest { key, range_end, start_revision: position.next, progress_notify: true };
-    let (number, mut answers) = match shared.endpoints.watch(create).await {
+    let (member, mut responses) = match shared.endpoints.watch(create).await {
         Ok(opened) => opened,
-        Err(Failed::Compacted) => return End::Hole,
-        Err(Failed::NotSent(why) | Failed::Unknown(why)) => return End::Lost(why),
-        Err(Failed::Refused(error)) => return End::Lost(error.to_string()),
+        Err(CallError::Compacted) => return WatchEnd::Gap,
+        Err(CallError::NotSent(reason) | CallError::Unknown(reason)) => return WatchEnd::Disconnected(reason),
+        Err(CallError::Rejected(error)) => return WatchEnd::Disconnected(error.to_string()),
     };
-    let mut heard = Instant::now();
+    let mut last_response = Instant::now();
     loop {
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = answers.message() => answer,
+            response = responses.message() => response,
             () = shared.stalled.notified() => {
-                // Each reader complains for itself, also of the watch before this one.
-                if heard.elapsed() < patience {
+                // Every waiting reader signals a stall, possibly about the previous watch.
+                if last_response.elapsed() < stall_timeout {
                     continue;
                 }
-                shared.endpoints.leave(number);
-                return End::Stalled;
+                shared.endpoints.fail_over(member);
+                return WatchEnd::Stalled;
             }
         };
-        heard = Instant::now();
-        let answer = match answer {
-            Ok(Some(answer)) => answer,
+        last_response = Instant::now();
+        let response = match response {
+            Ok(Some(response)) => response,
             Ok(None) => {
-                shared.endpoints.leave(number);
-                return End::Lost("the stream ended".into());
+                shared.endpoints.fail_over(member);
+                return WatchEnd::Disconnected("the stream ended".into());
             }
             Err(status) => {
-                shared.endpoints.leave(number);
-                return match ended(&status) {
-                    Failed::Compacted => End::Hole,
-                    Failed::Refused(Error::TooLarge(_)) => End::TooMuch,
-                    _ => End::Lost(status.to_string()),
+                shared.endpoints.fail_over(member);
+                return match classify_stream_error(&status) {
+                    CallError::Compacted => WatchEnd::Gap,
+                    CallError::Rejected(Error::TooLarge(_)) => WatchEnd::TooLarge,
+                    _ => WatchEnd::Disconnected(status.to_string()),
                 };
             }
         };
-        let present = proto::revision(answer.header.as_ref());
-        if answer.compact_revision > 0 {
-            return End::Hole;
+        let current = proto::revision(response.header.as_ref());
+        if response.compact_revision > 0 {
+            return WatchEnd::Gap;
         }
-        if answer.created && present + 1 < position.next {
-            shared.endpoints.leave(number);
-            return End::Lost("this member lags behind the others".into());
+        if response.created && current + 1 < position.next {
+            shared.endpoints.fail_over(member);
+            return WatchEnd::Disconnected("this member lags behind the others".into());
         }
-        if answer.canceled {
-            shared.endpoints.leave(number);
-            return End::Lost(answer.cancel_reason);
+        if response.canceled {
+            shared.endpoints.fail_over(member);
+            return WatchEnd::Disconnected(response.cancel_reason);
         }
-        // Nobody but who deletes the store touches this key.
-        if answer.events.iter().filter_map(|event| event.kv.as_ref()).any(|pair| pair.key == shared.format.key) {
-            return End::Hole;
+        // The format key changes only when the store is deleted.
+        if response.events.iter().filter_map(|event| event.kv.as_ref()).any(|pair| pair.key == shared.format.key) {
+            return WatchEnd::Gap;
         }
-        if !answer.events.is_empty() {
-            publish(shared, &answer.events, position);
-        } else if !answer.created {
-            // Told when nothing is on its way: changes up to here are of no interest.
-            position.next = position.next.max(present + 1);
+        if !response.events.is_empty() {
+            publish(shared, &response.events, position);
+        } else if !response.created {
+            // A progress notification: there are no relevant changes up to this revision.
+            position.next = position.next.max(current + 1);
         }
     }
 }
 
-/// Whether etcd still knows the state that the memory has: not after its restoration from a backup, nor after a compaction up to the next
-/// revision (older members would then leave out a deletion at that very revision: etcd's issue 18089).
-async fn goes_on(shared: &Shared, position: &Position) -> Result<bool, Error> {
-    // Not one member's word: this read waits for the agreement of a majority.
+/// Returns whether etcd still has the cached state. It does not after a restore from backup, or
+/// after a compaction up to the next revision, at which older etcd versions would skip a deletion
+/// (etcd issue 18089).
+async fn can_resume(shared: &SharedState, position: &Position) -> Result<bool, Error> {
+    // This is a quorum read.
     let request = RangeRequest { revision: position.next - 1, ..get(shared.layout.newest()) };
-    let then: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
-    Ok(then.is_some_and(|answer| answer.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default() == position.identifier))
+    let response: Option<RangeResponse> = shared.endpoints.read(proto::RANGE, request, READ_DEADLINE).await?;
+    Ok(response.is_some_and(|response| response.kvs.first().map(|pair| pair.value.clone()).unwrap_or_default() == position.transaction_id))
 }
 
-/// Shows the changes of one answer.
-fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
+/// Publishes the events of one watch response.
+fn publish(shared: &SharedState, events: &[Event], position: &mut Position) {
     let layout = &shared.layout;
     let mut last = 0;
     let mut memory = shared.memory.write();
     let mut staged = Vec::new();
-    // A key may change more than once in one answer.
+    // A key may change more than once in a response.
     let mut touched: std::collections::BTreeMap<Arc<str>, Option<Entry>> = std::collections::BTreeMap::new();
-    let mut identifiers = Vec::new();
+    let mut transaction_ids = Vec::new();
     for event in events {
         let Some(pair) = &event.kv else { continue };
         last = pair.mod_revision;
         position.growth += pair.value.len();
         let revision = layout.revision(pair.mod_revision);
         if layout.is_newest(&pair.key) {
-            identifiers.push((pair.value.clone(), revision));
+            transaction_ids.push((pair.value.clone(), revision));
             continue;
         }
         let Some(name) = layout.key(&pair.key) else { continue };
@@ -302,35 +308,35 @@ fn publish(shared: &Shared, events: &[Event], position: &mut Position) {
             None => memory.stored(name).map(|stored| stored.entry.clone()),
         };
         let key = previous.as_ref().map_or_else(|| Arc::from(name), |entry| entry.key.clone());
-        let entry = (event.r#type == EventType::Put as i32).then(|| layout.entry_of(key.clone(), pair));
+        let entry = (event.r#type == EventType::Put as i32).then(|| layout.entry_with_key(key.clone(), pair));
         if entry.is_none() && previous.is_none() {
             continue;
         }
         touched.insert(key.clone(), entry.clone());
-        staged.push(Recorded { change: Change { key, revision, entry, previous }, row: 0, previous_row: None });
+        staged.push(RecordedChange { change: Change { key, revision, entry, previous }, row: 0, previous_row: None });
     }
     let (now, newest) = (shared.now(), layout.revision(last));
     memory.publish(staged, newest, now);
     memory.evict(&shared.history, now, 0);
     drop(memory);
-    for (identifier, revision) in &identifiers {
-        shared.outcomes.seen(identifier, *revision);
+    for (transaction_id, revision) in &transaction_ids {
+        shared.tracker.mark_applied(transaction_id, *revision);
     }
     shared.newest.send_replace(newest);
     if position.growth >= COMPACT_BYTES {
         position.growth = 0;
-        shared.grown.notify_one();
+        shared.compaction_due.notify_one();
     }
     position.next = last + 1;
-    if let Some((identifier, _)) = identifiers.last() {
-        position.identifier = Bytes::copy_from_slice(identifier);
+    if let Some((transaction_id, _)) = transaction_ids.last() {
+        position.transaction_id = Bytes::copy_from_slice(transaction_id);
     }
 }
 
-/// Lets etcd forget what the memory has forgotten. Out: etcd's revision that is the oldest now.
-pub(super) async fn compact(shared: &Shared, oldest: i64) -> Result<(), Error> {
+/// Compacts etcd up to its revision `oldest`.
+pub(super) async fn compact(shared: &SharedState, oldest: i64) -> Result<(), Error> {
     let request = proto::CompactionRequest { revision: oldest };
-    // Gone already, or asked for by another server: what is wanted.
+    // An already compacted revision counts as success.
     let _: Option<proto::CompactionResponse> = shared.endpoints.read(proto::COMPACT, request, READ_DEADLINE).await?;
     Ok(())
 }
@@ -340,27 +346,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_of_large_objects_are_short() {
+    fn page_limit_shrinks_for_large_objects() {
         for (entries, bytes, next) in [(500, 1 << 20, 500), (500, 500 << 20, 8), (4, 6 << 20, 5), (4, 32 << 20, 4), (4, 0, 500)] {
             assert_eq!(next_page_entries(entries, bytes), next, "{entries} {bytes}");
         }
     }
 
     #[test]
-    fn a_watch_gets_more_time_than_one_that_brought_nothing() {
-        let lost = End::Lost("gone".into());
-        // (how the watch ended, whether it brought something, seconds that it had, seconds of the next one)
+    fn stall_timeout_backs_off_without_progress() {
+        let lost = WatchEnd::Disconnected("gone".into());
+        // (end of the watch, made progress, previous timeout, next timeout), in seconds
         let rows = [
-            (&End::Stalled, false, 1, 2),
-            (&End::Stalled, false, 8, 16),
-            (&End::Stalled, false, 16, 30),
-            (&End::Stalled, true, 16, 1),
+            (&WatchEnd::Stalled, false, 1, 2),
+            (&WatchEnd::Stalled, false, 8, 16),
+            (&WatchEnd::Stalled, false, 16, 30),
+            (&WatchEnd::Stalled, true, 16, 1),
             (&lost, false, 8, 8),
             (&lost, true, 8, 1),
-            (&End::Hole, false, 4, 4),
+            (&WatchEnd::Gap, false, 4, 4),
         ];
-        for (end, brought, had, next) in rows {
-            assert_eq!(patience_after(end, brought, Duration::from_secs(had)), Duration::from_secs(next), "{end:?} {brought} {had}");
+        for (end, made_progress, previous, next) in rows {
+            assert_eq!(next_stall_timeout(end, made_progress, Duration::from_secs(previous)), Duration::from_secs(next), "{end:?} {made_progress} {previous}");
         }
     }
 }

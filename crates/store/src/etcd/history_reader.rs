@@ -1,29 +1,29 @@
-//! Changes of the recent past, read from the memory some at a time: for who watches from far back.
+//! Replays in-memory history in batches, for watches that start at an old revision.
 //!
-//! In: a prefix, and the revisions that are missing. Out: their changes in order. Never: a change left out: when history was forgotten
-//! meanwhile, it says `Compacted`; a hold on what the memory has forgotten, however slow the reader is.
+//! A slow reader does not keep history alive. If the changes are pruned before it reads them, it
+//! fails with `Compacted`.
 
 use crate::error::Error;
-use crate::memory::SharedMemory;
+use crate::memory::SharedCache;
 use crate::model::{Change, Revision};
-use crate::watch::{CHANGES_PER_READ, Earlier};
+use crate::watch::{CHANGES_PER_READ, HistorySource};
 
-/// The changes of some keys after one revision, up to another one.
+/// Reads the changes under a key prefix within a range of revisions.
 #[derive(Debug)]
-pub(super) struct RecentChanges {
-    memory: SharedMemory,
+pub(super) struct HistoryReader {
+    memory: SharedCache,
     prefix: String,
     after: Revision,
     through: Revision,
 }
 
-impl RecentChanges {
-    pub(super) fn new(memory: &SharedMemory, prefix: &str, after: Revision, through: Revision) -> Self {
-        RecentChanges { memory: memory.clone(), prefix: prefix.to_owned(), after, through }
+impl HistoryReader {
+    pub(super) fn new(memory: &SharedCache, prefix: &str, after: Revision, through: Revision) -> Self {
+        HistoryReader { memory: memory.clone(), prefix: prefix.to_owned(), after, through }
     }
 }
 
-impl Earlier for RecentChanges {
+impl HistorySource for HistoryReader {
     fn read(&mut self) -> Option<Result<Vec<Change>, Error>> {
         if self.after >= self.through {
             return None;

@@ -1,11 +1,9 @@
-//! How a store lies in etcd: names of keys, and revisions above an offset.
-//!
-//! In: the store's keys and revisions. Out: etcd's, and back. Never: a key outside of the prefix.
+//! Maps store keys and revisions to those in etcd. All keys are under one prefix:
 //!
 //! ```text
-//! PREFIX format        version of this layout, the offset of revisions, and who made the store
-//! PREFIX newest        written by every transaction with its identifier; its revision is the newest one of the whole store
-//! PREFIX fence         written after a creation got no answer; no creation that was sent before can happen any more
+//! PREFIX format        layout version, revision offset and creator of the store
+//! PREFIX newest        ID of the last transaction; its revision is the store's revision
+//! PREFIX fence         written after a create times out, to invalidate creates in flight
 //! PREFIX objects KEY   the values
 //! ```
 
@@ -17,7 +15,7 @@ use super::proto::{Compare, CompareResult, CompareTarget, DeleteRangeRequest, Ke
 use crate::error::Error;
 use crate::model::{Entry, Revision};
 
-/// Version of the layout above. A store with a higher one is refused.
+/// The layout version. Stores with a higher version are rejected.
 const LAYOUT_VERSION: u64 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,21 +23,21 @@ pub(super) struct Layout {
     prefix: String,
     objects: Vec<u8>,
     newest: Vec<u8>,
-    /// What is added to etcd's revisions, so that a copy goes on above its source.
+    /// Added to etcd's revisions, so that a copied store continues above its source.
     offset: u64,
 }
 
-/// The text of the format key. By its `maker` it differs from that of every other store.
-pub(super) fn format_text(offset: u64, maker: &str) -> String {
-    format!("piecework store\nversion {LAYOUT_VERSION}\noffset {offset}\nmade by {maker}\n")
+/// Returns the value of the format key. `creator` makes it unique to this store.
+pub(super) fn format_value(offset: u64, creator: &str) -> String {
+    format!("piecework store\nversion {LAYOUT_VERSION}\noffset {offset}\nmade by {creator}\n")
 }
 
-/// The key that makes a prefix a store.
+/// Returns the key that marks a prefix as a store.
 pub(super) fn format_key(prefix: &str) -> Vec<u8> {
     format!("{prefix}format").into_bytes()
 }
 
-/// A read of one key.
+/// Builds a request that reads one key.
 pub(super) fn get(key: Vec<u8>) -> RangeRequest {
     RangeRequest { key, ..RangeRequest::default() }
 }
@@ -73,7 +71,7 @@ impl Layout {
         let version = number("version ").ok_or_else(foreign)?;
         if version > LAYOUT_VERSION {
             return Err(Error::InvalidFormat(format!(
-                "the store in etcd has layout version {version}, this piecework knows versions up to {LAYOUT_VERSION}: it was written by a newer piecework"
+                "the store in etcd has layout version {version} and was written by a newer piecework; this one supports versions up to {LAYOUT_VERSION}"
             )));
         }
         Ok(Layout::new(prefix, number("offset ").ok_or_else(foreign)?))
@@ -104,12 +102,12 @@ impl Layout {
         key == self.newest
     }
 
-    /// The store's key of one of etcd's, if it is a value's.
+    /// Converts an etcd key to a store key. Returns `None` for metadata keys.
     pub(super) fn key<'a>(&self, key: &'a [u8]) -> Option<&'a str> {
         std::str::from_utf8(key.strip_prefix(&self.objects[..])?).ok()
     }
 
-    /// From the first key of the store to the first one after it.
+    /// Returns the half-open key range that covers the store.
     pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
         let mut end = self.prefix.clone().into_bytes();
         if let Some(last) = end.last_mut() {
@@ -126,17 +124,18 @@ impl Layout {
         i64::try_from(revision.saturating_sub(self.offset)).unwrap_or(i64::MAX)
     }
 
-    /// None: not a value.
+    /// Converts a key-value pair to an entry. Returns `None` for metadata keys.
     pub(super) fn entry(&self, pair: &KeyValue) -> Option<Entry> {
         let key: Arc<str> = self.key(&pair.key)?.into();
-        Some(self.entry_of(key, pair))
+        Some(self.entry_with_key(key, pair))
     }
 
-    /// The same where the key is known already, and shared.
-    pub(super) fn entry_of(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
+    /// Like `entry`, but reuses an allocated key.
+    pub(super) fn entry_with_key(&self, key: Arc<str>, pair: &KeyValue) -> Entry {
         Entry {
             key,
-            // What came is a part of its message, which can hold a thousand transactions, and would stay in memory as a whole.
+            // Copy the value. A slice would keep the entire response alive, which can hold a
+            // thousand transactions.
             value: Bytes::copy_from_slice(&pair.value),
             create_revision: self.revision(pair.create_revision),
             mod_revision: self.revision(pair.mod_revision),
@@ -150,8 +149,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_revisions_there_and_back() {
-        let layout = Layout::parse("/piecework/", format_text(1000, "me").as_bytes()).unwrap();
+    fn keys_and_revisions_round_trip() {
+        let layout = Layout::parse("/piecework/", format_value(1000, "me").as_bytes()).unwrap();
         assert_eq!(layout, Layout::new("/piecework/", 1000));
         assert_eq!(layout.object("/core/pods/a/b"), b"/piecework/objects/core/pods/a/b");
         assert_eq!(layout.key(b"/piecework/objects/core/pods/a/b"), Some("/core/pods/a/b"));
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_does_not_hold_the_message_that_it_came_in() {
+    fn entry_does_not_retain_response_buffer() {
         let message = Bytes::from(vec![b'x'; 1000]);
         let pair = KeyValue { key: Bytes::from("/p/objects/a"), value: message.slice(..3), create_revision: 1, mod_revision: 1 };
         let entry = Layout::new("/p/", 0).entry(&pair).unwrap();
@@ -173,14 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn foreign_and_newer_layouts_are_refused() {
-        for (text, words) in [
+    fn rejects_foreign_and_newer_layouts() {
+        for (text, expected) in [
             ("hello", "was not written by piecework"),
             ("piecework store\noffset 3\n", "was not written by piecework"),
             ("piecework store\nversion 2\noffset 3\n", "written by a newer piecework"),
         ] {
             let error = Layout::parse("/p/", text.as_bytes()).unwrap_err();
-            assert!(error.to_string().contains(words), "{error}");
+            assert!(error.to_string().contains(expected), "{error}");
         }
     }
 }

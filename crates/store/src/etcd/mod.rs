@@ -1,11 +1,12 @@
-//! The etcd backend: etcd for durability and agreement, memory for reads.
+//! The etcd backend, which several servers can share.
 //!
-//! In: the contract's calls, from any number of processes on one etcd. Out: answers from a memory that follows etcd; a read first asks the
-//! cluster for the newest revision and waits until the memory has it. Never: a stale answer; a lease on a value; a task that outlives the
-//! store.
+//! Reads are linearizable and served from an in-memory cache: each one gets the latest revision
+//! from etcd and waits until the cache has reached it. Values have no leases, and background tasks
+//! stop when the store is dropped.
 //!
-//! Every transaction also writes the key `newest`. Its revision is the read index (etcd's own revision also counts what others write
-//! outside of the prefix), and its value, the transaction's identifier, tells the writer whether a try without an answer has happened.
+//! Every transaction also writes its ID to the key `newest`. That key's revision is the read index,
+//! because etcd's own revision also counts writes outside the prefix. The ID lets a writer
+//! determine whether an attempt that got no response was applied.
 
 mod endpoints;
 mod follower;
@@ -32,83 +33,86 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 pub use options::{COMPACT_INTERVAL, DEFAULT_PREFIX, EtcdOptions, EtcdTls};
-use options::{OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE, WRITES_UNDER_WAY};
+use options::{OPEN_DEADLINE, READ_DEADLINE, REPLAY_DEADLINE, MAX_CONCURRENT_WRITES};
 
 use crate::error::Error;
-use crate::memory::{Memory, Past, SharedMemory};
-use crate::model::{Committed, Entry, Held, Page, Revision, Transaction};
+use crate::memory::{Cache, PreviousStates, SharedCache};
+use crate::model::{Committed, Entry, Usage, Page, Revision, Transaction};
 use crate::store::Store;
 use crate::watch::Watch;
 use endpoints::Endpoints;
-use history_reader::RecentChanges;
+use history_reader::HistoryReader;
 use layout::Layout;
 use proto::{KeyValue, RangeResponse, TxnRequest, TxnResponse};
 use read_index::ReadIndex;
-use shared::{Outcomes, Shared};
+use shared::{TransactionTracker, SharedState};
 use writer::Writer;
 
 /// A store in an etcd cluster. Any number of processes may have it open.
 pub struct EtcdStore {
-    shared: Arc<Shared>,
+    shared: Arc<SharedState>,
     read_index: ReadIndex,
     writer: Arc<Writer>,
-    /// Bounds the writes under way.
-    places: Arc<Semaphore>,
+    /// Limits concurrent writes.
+    write_permits: Arc<Semaphore>,
     /// Aborted on drop.
     _tasks: JoinSet<()>,
 }
 
 impl EtcdStore {
-    /// Opens the store below the prefix, or makes it. Waits until the memory is current.
+    /// Opens or creates the store under the prefix, and waits until the cache is up to date.
     ///
-    /// Errors: `Unavailable` when no member answers in time; `InvalidOptions` for a bad endpoint or prefix; `InvalidFormat` for
-    /// foreign or newer data under the prefix; `Backend` when etcd rejects a request.
+    /// # Errors
+    ///
+    /// Returns [`Error::Unavailable`] if no member responds in time, [`Error::InvalidOptions`] for
+    /// a bad endpoint or prefix, [`Error::InvalidFormat`] for foreign or newer data under the
+    /// prefix, and [`Error::Backend`] if etcd rejects a request.
     pub async fn open(options: EtcdOptions) -> Result<Arc<Self>, Error> {
         if !options.prefix.ends_with('/') {
             return Err(Error::InvalidOptions(format!("the prefix {:?} in etcd must end with a slash", options.prefix)));
         }
         let endpoints = Endpoints::new(&options)?;
-        let format = found_or_made(&endpoints, &options).await?;
+        let format = get_or_create_format(&endpoints, &options).await?;
         let layout = Layout::parse(&options.prefix, &format.value)?;
-        let memory = SharedMemory::new(Memory::new(0, 0, Vec::new()));
-        let shared = Arc::new(Shared {
+        let memory = SharedCache::new(Cache::new(0, 0, Vec::new()));
+        let shared = Arc::new(SharedState {
             endpoints,
             layout,
             format,
             memory,
-            history: options.history(),
+            history: options.history_limits(),
             clock: options.clock,
             newest: watch::Sender::new(0),
             stalled: Notify::new(),
-            outcomes: Outcomes::default(),
-            grown: Notify::new(),
+            tracker: TransactionTracker::default(),
+            compaction_due: Notify::new(),
         });
         let position = follower::load(&shared).await?;
         let (read_index, serve) = ReadIndex::new(shared.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(follower::follow(shared.clone(), position));
         tasks.spawn(serve);
-        tasks.spawn(compact_regularly(shared.clone()));
+        tasks.spawn(compact_periodically(shared.clone()));
         let store = EtcdStore {
             shared,
             read_index,
             writer: Arc::new(Writer::new(options.instance)),
-            places: Arc::new(Semaphore::new(WRITES_UNDER_WAY)),
+            write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
             _tasks: tasks,
         };
         let newest = store.read_index.newest().await?;
-        store.shared.reached(newest, REPLAY_DEADLINE).await?;
+        store.shared.wait_for_revision(newest, REPLAY_DEADLINE).await?;
         Ok(Arc::new(store))
     }
 
-    /// Makes reads current: what was acknowledged to anybody before this call is in the memory, and was handed to watchers, when it
-    /// returns.
+    /// Waits until every write acknowledged before this call, by any server, is in the cache and
+    /// published to watchers.
     async fn catch_up(&self) -> Result<(), Error> {
         let newest = self.read_index.newest().await?;
-        self.shared.reached(newest, READ_DEADLINE).await
+        self.shared.wait_for_revision(newest, READ_DEADLINE).await
     }
 
-    /// For revisions that another server may have given out.
+    /// Catches up if the cache is behind `revision`, which another server may have issued.
     async fn catch_up_to(&self, revision: Revision) -> Result<(), Error> {
         if self.shared.memory.read().newest() >= revision { Ok(()) } else { self.catch_up().await }
     }
@@ -120,44 +124,45 @@ impl Drop for EtcdStore {
     }
 }
 
-/// The format key below the prefix.
-async fn found_or_made(endpoints: &Endpoints, options: &EtcdOptions) -> Result<KeyValue, Error> {
+/// Returns the format key, creating the store if it is missing and the options allow it.
+async fn get_or_create_format(endpoints: &Endpoints, options: &EtcdOptions) -> Result<KeyValue, Error> {
     let key = layout::format_key(&options.prefix);
     loop {
-        let answer: Option<RangeResponse> = endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
-        let answer = answer.unwrap_or_default();
-        if let Some(pair) = answer.kvs.first() {
+        let response: Option<RangeResponse> = endpoints.read(proto::RANGE, layout::get(key.clone()), OPEN_DEADLINE).await?;
+        let response = response.unwrap_or_default();
+        if let Some(pair) = response.kvs.first() {
             return Ok(pair.clone());
         }
-        if !options.make {
-            return Err(Error::InvalidOptions(format!("there is no store below {}: see --etcd-prefix", options.prefix)));
+        if !options.create_if_missing {
+            return Err(Error::InvalidOptions(format!("no store found under {}; check --etcd-prefix", options.prefix)));
         }
-        let present = u64::try_from(proto::revision(answer.header.as_ref())).unwrap_or(0);
-        let offset = options.first_revision.saturating_sub(present);
+        let current = u64::try_from(proto::revision(response.header.as_ref())).unwrap_or(0);
+        let offset = options.first_revision.saturating_sub(current);
         let newest = Layout::new(&options.prefix, offset).newest();
         let request = TxnRequest {
             compare: vec![layout::unchanged(key.clone(), 0)],
             success: vec![
-                layout::put(key.clone(), layout::format_text(offset, &options.instance).into()),
+                layout::put(key.clone(), layout::format_value(offset, &options.instance).into()),
                 layout::put(newest, Bytes::new()),
             ],
             failure: Vec::new(),
         };
-        // Whoever made it, the next look finds it.
+        // The next iteration finds the key, whichever server created it.
         let _: Option<TxnResponse> = endpoints.read(proto::TXN, request, OPEN_DEADLINE).await?;
     }
 }
 
-async fn compact_regularly(shared: Arc<Shared>) {
+async fn compact_periodically(shared: Arc<SharedState>) {
     let mut ticks = interval(COMPACT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Not at once: a new store has no history, and would take that of its neighbours on the same etcd.
+    // Skip the immediate tick. A new store has no history and would compact that of other stores in
+    // the same etcd.
     ticks.reset();
     loop {
         tokio::select! {
             biased;
             _ = ticks.tick() => {}
-            () = shared.grown.notified() => {}
+            () = shared.compaction_due.notified() => {}
         }
         let oldest = {
             let mut memory = shared.memory.write();
@@ -166,8 +171,8 @@ async fn compact_regularly(shared: Arc<Shared>) {
         };
         match follower::compact(&shared, shared.layout.etcd_revision(oldest)).await {
             Ok(()) => {}
-            Err(error @ Error::Unavailable(_)) => tracing::debug!(%error, "etcd was not compacted"),
-            Err(error) => tracing::warn!(%error, "etcd refuses to be compacted, and grows until it is full"),
+            Err(error @ Error::Unavailable(_)) => tracing::debug!(%error, "failed to compact etcd"),
+            Err(error) => tracing::warn!(%error, "etcd rejected a compaction; its database will grow until it is full"),
         }
     }
 }
@@ -191,17 +196,17 @@ impl Store for EtcdStore {
             Some(revision) => self.catch_up_to(revision).await?,
             None => self.catch_up().await?,
         }
-        self.shared.memory.read().list(prefix, start, limit, at, &Past::new())
+        self.shared.memory.read().list(prefix, start, limit, at, &PreviousStates::new())
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {
-        let place = self.places.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
+        let permit = self.write_permits.clone().acquire_owned().await.map_err(|_| Error::Closed)?;
         let (shared, writer) = (self.shared.clone(), self.writer.clone());
-        // In a task of its own, so that a caller that goes away does not leave a write in between.
-        let (caller, _waits) = oneshot::channel();
+        // Spawn a task so that cancelling the caller does not interrupt an attempt.
+        let (caller, _cancel_guard) = oneshot::channel();
         let write = tokio::spawn(async move {
             let outcome = writer.commit(&shared, &transaction, &caller).await;
-            drop(place);
+            drop(permit);
             outcome
         });
         write.await.unwrap_or(Err(Error::Closed))
@@ -210,10 +215,10 @@ impl Store for EtcdStore {
     async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, Error> {
         self.catch_up_to(after).await?;
         let mut memory = self.shared.memory.write();
-        memory.check_known(after)?;
+        memory.check_available(after)?;
         let through = memory.newest();
         let live = memory.watch(prefix, through)?;
-        Ok(if after < through { live.after(RecentChanges::new(&self.shared.memory, prefix, after, through)) } else { live })
+        Ok(if after < through { live.with_history(HistoryReader::new(&self.shared.memory, prefix, after, through)) } else { live })
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), Error> {
@@ -226,8 +231,8 @@ impl Store for EtcdStore {
         follower::compact(&self.shared, self.shared.layout.etcd_revision(oldest)).await
     }
 
-    fn held(&self, directory: &str) -> Held {
-        self.shared.memory.read().held(directory)
+    fn usage(&self, directory: &str) -> Usage {
+        self.shared.memory.read().usage(directory)
     }
 
     fn size(&self, key: &str) -> usize {

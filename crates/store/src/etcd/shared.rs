@@ -1,6 +1,4 @@
-//! What the parts of one etcd store share: the members, the layout, the memory and who waits for it.
-//!
-//! In: published revisions. Out: readers that go on. Never: a request to etcd by itself.
+//! State shared by the tasks of an etcd store.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -12,52 +10,52 @@ use tokio::time::{Instant, timeout};
 
 use super::endpoints::Endpoints;
 use super::layout::Layout;
-use super::options::STALL;
+use super::options::STALL_TIMEOUT;
 use super::proto::KeyValue;
 use crate::embedded::MonotonicClock;
 use crate::error::Error;
 use crate::history::HistoryLimits;
-use crate::memory::SharedMemory;
+use crate::memory::SharedCache;
 use crate::model::Revision;
 
-pub(super) struct Shared {
+pub(super) struct SharedState {
     pub endpoints: Endpoints,
     pub layout: Layout,
-    /// The format key as it was found. Nothing before the revision that made it is of this store.
+    /// The format key as read on open. Its create revision is the start of this store's history.
     pub format: KeyValue,
-    pub memory: SharedMemory,
+    pub memory: SharedCache,
     pub history: HistoryLimits,
     pub clock: MonotonicClock,
-    /// The newest revision in the memory.
+    /// The latest revision in the cache.
     pub newest: watch::Sender<Revision>,
-    /// Raised when readers wait and nothing comes: the watch is to be opened again.
+    /// Notified when readers are waiting and no events arrive, to reopen the watch.
     pub stalled: Notify,
-    pub outcomes: Outcomes,
-    /// Raised when etcd has grown so much that its compaction should not wait for its time.
-    pub grown: Notify,
+    pub tracker: TransactionTracker,
+    /// Notified when etcd has grown enough for an early compaction.
+    pub compaction_due: Notify,
 }
 
-impl Shared {
-    /// Returns when the memory holds `revision`.
-    pub(super) async fn reached(&self, revision: Revision, deadline: Duration) -> Result<(), Error> {
-        let begun = Instant::now();
+impl SharedState {
+    /// Waits until the cache has reached `revision`.
+    pub(super) async fn wait_for_revision(&self, revision: Revision, deadline: Duration) -> Result<(), Error> {
+        let start = Instant::now();
         let mut newest = self.newest.subscribe();
         while *newest.borrow_and_update() < revision {
-            match timeout(STALL, newest.changed()).await {
+            match timeout(STALL_TIMEOUT, newest.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Error::Closed),
                 Err(_) => self.stalled.notify_one(),
             }
-            if begun.elapsed() >= deadline {
-                return Err(Error::Unavailable(format!("etcd at {} sends no changes", self.endpoints.names())));
+            if start.elapsed() >= deadline {
+                return Err(Error::Unavailable(format!("timed out waiting for changes from etcd at {}", self.endpoints.names())));
             }
         }
         Ok(())
     }
 
-    /// For whoever finds that this store is not in etcd.
-    pub(super) fn lost(&self) -> Error {
-        Error::Unavailable(format!("etcd at {} does not hold this server's store any more", self.endpoints.names()))
+    /// Returns the error for a store that has disappeared from etcd.
+    pub(super) fn store_missing_error(&self) -> Error {
+        Error::Unavailable(format!("etcd at {} no longer contains this server's store", self.endpoints.names()))
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -65,60 +63,61 @@ impl Shared {
     }
 }
 
-/// Transactions under way, and which of them were seen to have happened.
+/// Tracks which in-flight transactions have appeared in the watch.
 #[derive(Debug, Default)]
-pub(super) struct Outcomes(Mutex<BTreeMap<Bytes, Outcome>>);
+pub(super) struct TransactionTracker(Mutex<BTreeMap<Bytes, Outcome>>);
 
 #[derive(Debug, Clone, Copy)]
 enum Outcome {
-    NotSeen,
-    Seen(Revision),
-    /// Perhaps among changes that the memory has jumped over.
-    Missed,
+    Pending,
+    Applied(Revision),
+    /// The transaction may be among changes that a reload skipped.
+    Unknown,
 }
 
-impl Outcomes {
+impl TransactionTracker {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Bytes, Outcome>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Remembers the transaction until the answer is dropped.
-    pub(super) fn expect(&self, identifier: Bytes) -> Expected<'_> {
-        self.lock().insert(identifier.clone(), Outcome::NotSeen);
-        Expected { outcomes: self, identifier }
+    /// Tracks a transaction until the returned guard is dropped.
+    pub(super) fn track(&self, id: Bytes) -> TrackedTransaction<'_> {
+        self.lock().insert(id.clone(), Outcome::Pending);
+        TrackedTransaction { tracker: self, id }
     }
 
-    /// A transaction has happened.
-    pub(super) fn seen(&self, identifier: &Bytes, revision: Revision) {
-        if let Some(outcome) = self.lock().get_mut(identifier) {
-            *outcome = Outcome::Seen(revision);
+    /// Records that a transaction was applied at `revision`.
+    pub(super) fn mark_applied(&self, id: &Bytes, revision: Revision) {
+        if let Some(outcome) = self.lock().get_mut(id) {
+            *outcome = Outcome::Applied(revision);
         }
     }
 
-    /// Transactions may have happened that will never be seen.
-    pub(super) fn miss(&self) {
-        self.lock().values_mut().filter(|outcome| matches!(outcome, Outcome::NotSeen)).for_each(|outcome| *outcome = Outcome::Missed);
+    /// Marks the outcome of all pending transactions as unknown, after changes were missed.
+    pub(super) fn mark_all_unknown(&self) {
+        self.lock().values_mut().filter(|outcome| matches!(outcome, Outcome::Pending)).for_each(|outcome| *outcome = Outcome::Unknown);
     }
 }
 
-pub(super) struct Expected<'a> {
-    outcomes: &'a Outcomes,
-    pub identifier: Bytes,
+pub(super) struct TrackedTransaction<'a> {
+    tracker: &'a TransactionTracker,
+    pub id: Bytes,
 }
 
-impl Expected<'_> {
-    /// Where it happened, as far as the memory has followed. `TimedOut`: nobody can tell; who took that for "not" would write it twice.
+impl TrackedTransaction<'_> {
+    /// Returns the transaction's revision if the cache has seen it. Fails with `TimedOut` if the
+    /// outcome is unknown, because a retry could apply it twice.
     pub(super) fn revision(&self) -> Result<Option<Revision>, Error> {
-        match self.outcomes.lock().get(&self.identifier) {
-            Some(Outcome::Seen(revision)) => Ok(Some(*revision)),
-            Some(Outcome::Missed) => Err(Error::TimedOut("etcd's answer was lost, and so were the changes of that time".into())),
-            Some(Outcome::NotSeen) | None => Ok(None),
+        match self.tracker.lock().get(&self.id) {
+            Some(Outcome::Applied(revision)) => Ok(Some(*revision)),
+            Some(Outcome::Unknown) => Err(Error::TimedOut("the outcome of the write is unknown: etcd's response and watch events were both lost".into())),
+            Some(Outcome::Pending) | None => Ok(None),
         }
     }
 }
 
-impl Drop for Expected<'_> {
+impl Drop for TrackedTransaction<'_> {
     fn drop(&mut self) {
-        self.outcomes.lock().remove(&self.identifier);
+        self.tracker.lock().remove(&self.id);
     }
 }

@@ -1,6 +1,5 @@
-//! What every backend must do, whatever it is: scenarios that are given a place for new stores.
-//!
-//! In: a place. Out: panics. Never: knowledge of one backend; revisions are counted from where a new store begins.
+//! The conformance suite that every backend must pass. Revisions are relative to the initial
+//! revision of a new store.
 
 use std::sync::Arc;
 
@@ -11,13 +10,13 @@ use crate::model::{Change, Expect, Op, Revision, Transaction};
 use crate::store::Store;
 use crate::watch::Watch;
 
-/// Where one store lies.
+/// The location of a store under test.
 #[async_trait::async_trait]
-pub(crate) trait Place: Send + Sync + Sized {
-    /// The store that lies here; made if there is none. The one opened before was dropped.
+pub(crate) trait TestBackend: Send + Sync + Sized {
+    /// Opens or creates the store. The previous handle must have been dropped.
     async fn open(&self) -> Arc<dyn Store>;
-    /// A place without a store.
-    fn elsewhere(&self) -> Self;
+    /// Returns a new, empty location on the same kind of backend.
+    fn fresh(&self) -> Self;
 }
 
 pub(crate) fn put(key: &str, expect: Expect, value: &str) -> Op {
@@ -37,67 +36,69 @@ pub(crate) async fn set(store: &dyn Store, key: &str, value: &str) -> Revision {
     store.commit(write(ops)).await.unwrap().revision
 }
 
-pub(crate) async fn keys(store: &dyn Store, prefix: &str, at: Option<Revision>) -> Result<Vec<String>, Error> {
-    let page = store.list(prefix, None, 0, at).await?;
+pub(crate) async fn keys(store: &dyn Store, prefix: &str, revision: Option<Revision>) -> Result<Vec<String>, Error> {
+    let page = store.list(prefix, None, 0, revision).await?;
     Ok(page.entries.iter().map(|e| e.key.to_string()).collect())
 }
 
-pub(crate) async fn next(watch: &mut Watch) -> Vec<(String, Revision, bool)> {
+pub(crate) async fn next_batch(watch: &mut Watch) -> Vec<(String, Revision, bool)> {
     let batch = watch.recv().await.unwrap().unwrap();
     let row = |change: &Change| (change.key.to_string(), change.revision, change.entry.is_some());
     batch.iter().map(row).collect()
 }
 
-pub(crate) fn compacted<T: std::fmt::Debug>(outcome: Result<T, Error>) -> (Revision, Revision) {
+pub(crate) fn expect_compacted<T: std::fmt::Debug>(outcome: Result<T, Error>) -> (Revision, Revision) {
     match outcome {
         Err(Error::Compacted { requested, oldest }) => (requested, oldest),
         other => panic!("expected Compacted, got {other:?}"),
     }
 }
 
-pub(crate) async fn all(place: &impl Place) {
-    expectations(place).await;
-    a_key_twice_is_refused(place).await;
-    a_check_is_a_condition_only(place).await;
-    pages_at_one_revision(place).await;
-    a_watch_replays_then_follows(place).await;
-    a_large_past_comes_in_portions(&*place.elsewhere().open().await).await;
-    compaction_forgets_what_is_before(place).await;
-    opening_again_goes_on_where_it_stopped(place).await;
-    many_writers_lose_nothing(place).await;
-    bytes_are_those_of_the_present(place).await;
+pub(crate) async fn run_all(backend: &impl TestBackend) {
+    checks_preconditions(backend).await;
+    rejects_duplicate_keys(backend).await;
+    check_op_writes_nothing(backend).await;
+    paginates_at_one_revision(backend).await;
+    watch_replays_then_streams(backend).await;
+    replays_large_history_in_batches(&*backend.fresh().open().await).await;
+    compaction_discards_older_revisions(backend).await;
+    reopening_preserves_state(backend).await;
+    concurrent_writes_are_all_applied(backend).await;
+    usage_tracks_current_entries(backend).await;
 }
 
-async fn bytes_are_those_of_the_present(place: &impl Place) {
-    let place = place.elsewhere();
-    let store = place.open().await;
-    let held = async |store: &dyn Store| {
-        // Bytes are only as new as the last read.
+async fn usage_tracks_current_entries(backend: &impl TestBackend) {
+    let backend = backend.fresh();
+    let store = backend.open().await;
+    let usage = async |store: &dyn Store| {
+        // Usage is only as recent as the last read.
         store.revision().await.unwrap();
-        (store.held("").all, ["a/", "b/"].map(|directory| store.held(directory).in_directory))
+        (store.usage("").total, ["a/", "b/"].map(|directory| store.usage(directory).in_directory))
     };
-    assert_eq!(held(&*store).await, (0, [0, 0]));
+    assert_eq!(usage(&*store).await, (0, [0, 0]));
     set(&*store, "a/1", "x").await;
-    let one = held(&*store).await.0;
+    let one = usage(&*store).await.0;
     assert!(one >= 4, "{one}");
     for (key, value) in [("a/1", "xxxx"), ("a/2", "x"), ("b/1", "x")] {
         set(&*store, key, value).await;
     }
-    assert_eq!(held(&*store).await, (3 * one + 3, [2 * one + 3, one]));
+    assert_eq!(usage(&*store).await, (3 * one + 3, [2 * one + 3, one]));
     assert_eq!(["a/1", "a/2", "a/3"].map(|key| store.size(key)), [4, 1, 0]);
     store.commit(write(vec![delete("a/1", Expect::Anything), delete("b/1", Expect::Anything)])).await.unwrap();
-    assert_eq!(held(&*store).await, (one, [one, 0]));
+    assert_eq!(usage(&*store).await, (one, [one, 0]));
     drop(store);
-    let store = place.open().await;
-    assert_eq!(held(&*store).await, (one, [one, 0]));
+    let store = backend.open().await;
+    assert_eq!(usage(&*store).await, (one, [one, 0]));
     set(&*store, "a/below/1", "x").await;
-    assert_eq!(held(&*store).await, (2 * one + 6, [2 * one + 6, 0]));
+    assert_eq!(usage(&*store).await, (2 * one + 6, [2 * one + 6, 0]));
 }
 
-async fn expectations(place: &impl Place) {
+async fn checks_preconditions(backend: &impl TestBackend) {
     use Expect::{Absent, Anything};
-    // Before each row, where a new store is at 1: key "a" holds "1" at revision 2, key "gone" was deleted (3 created, 4 deleted), revision
-    // is 4. (name, ops with revisions of expectations, Ok(committed revision) or Err(key in conflict), the store's revision afterwards)
+    // Each case starts at revision 4: "a" was set to "1" at 2, and "gone" was created at 3 and
+    // deleted at 4.
+    //
+    // (name, operations, committed revision or conflicting key, store revision afterwards)
     type Row = (&'static str, fn(Expect, Expect) -> Vec<Op>, Result<Revision, &'static str>, Revision);
     let rows: Vec<Row> = vec![
         ("create", |_, _| vec![put("b", Absent, "x")], Ok(5), 5),
@@ -107,9 +108,9 @@ async fn expectations(place: &impl Place) {
         ("update stale", |_, at_3| vec![put("a", at_3, "x")], Err("a"), 4),
         ("update absent", |at_2, _| vec![put("b", at_2, "x")], Err("b"), 4),
         ("update deleted", |_, at_3| vec![put("gone", at_3, "x")], Err("gone"), 4),
-        ("update of a value", |_, _| vec![put("a", Expect::Value("1".into()), "x")], Ok(5), 5),
-        ("update of another value", |_, _| vec![put("a", Expect::Value("2".into()), "x")], Err("a"), 4),
-        ("update of no value", |_, _| vec![put("gone", Expect::Value("".into()), "x")], Err("gone"), 4),
+        ("matching value", |_, _| vec![put("a", Expect::Value("1".into()), "x")], Ok(5), 5),
+        ("mismatched value", |_, _| vec![put("a", Expect::Value("2".into()), "x")], Err("a"), 4),
+        ("value of a deleted key", |_, _| vec![put("gone", Expect::Value("".into()), "x")], Err("gone"), 4),
         ("overwrite", |_, _| vec![put("a", Anything, "x")], Ok(5), 5),
         ("same bytes", |at_2, _| vec![put("a", at_2, "1")], Ok(2), 4),
         ("same bytes, stale", |_, at_3| vec![put("a", at_3, "1")], Err("a"), 4),
@@ -120,11 +121,11 @@ async fn expectations(place: &impl Place) {
         ("nothing", |_, _| vec![], Ok(4), 4),
         ("all or nothing", |_, _| vec![put("b", Absent, "x"), put("a", Absent, "x")], Err("a"), 4),
         ("two at one revision", |at_2, _| vec![put("b", Absent, "x"), delete("a", at_2)], Ok(5), 5),
-        ("an equal put beside a change is written", |at_2, _| vec![put("b", Absent, "x"), put("a", at_2, "1")], Ok(5), 5),
+        ("unchanged put together with a change", |at_2, _| vec![put("b", Absent, "x"), put("a", at_2, "1")], Ok(5), 5),
     ];
     for (name, ops, expected, revision) in rows {
         for is_relaxed in [false, true] {
-            let store = place.elsewhere().open().await;
+            let store = backend.fresh().open().await;
             let before = store.revision().await.unwrap() - 1;
             set(&*store, "a", "1").await;
             set(&*store, "gone", "1").await;
@@ -148,37 +149,37 @@ async fn expectations(place: &impl Place) {
     }
 }
 
-async fn a_check_is_a_condition_only(place: &impl Place) {
-    let store = place.elsewhere().open().await;
+async fn check_op_writes_nothing(backend: &impl TestBackend) {
+    let store = backend.fresh().open().await;
     let seen = set(&*store, "a", "1").await;
     let guarded = |key| write(vec![put(key, Expect::Absent, "1"), Op::Check { key: "a".into(), expect: Expect::Revision(seen) }]);
     let mut watch = store.watch("", seen).await.unwrap();
     let revision = store.commit(guarded("b")).await.unwrap().revision;
-    assert_eq!(next(&mut watch).await, [("b".to_owned(), revision, true)]);
+    assert_eq!(next_batch(&mut watch).await, [("b".to_owned(), revision, true)]);
     set(&*store, "a", "2").await;
     assert!(matches!(store.commit(guarded("c")).await, Err(Error::Conflict { key, .. }) if &*key == "a"));
     assert_eq!(keys(&*store, "", None).await.unwrap(), ["a", "b"]);
 }
 
-async fn a_key_twice_is_refused(place: &impl Place) {
-    let store = place.elsewhere().open().await;
+async fn rejects_duplicate_keys(backend: &impl TestBackend) {
+    let store = backend.fresh().open().await;
     let before = store.revision().await.unwrap();
     let ops = vec![put("a", Expect::Anything, "1"), delete("a", Expect::Anything)];
     let error = store.commit(write(ops)).await.unwrap_err();
-    assert!(error.to_string().contains("names key a twice"), "{error}");
+    assert!(error.to_string().contains("duplicate key a"), "{error}");
     assert_eq!(store.revision().await.unwrap(), before);
 }
 
-async fn pages_at_one_revision(place: &impl Place) {
-    let store = place.elsewhere().open().await;
-    let begin = store.revision().await.unwrap();
+async fn paginates_at_one_revision(backend: &impl TestBackend) {
+    let store = backend.fresh().open().await;
+    let initial = store.revision().await.unwrap();
     for key in ["p/1", "p/2", "p/3", "p/4", "q/1", "o/9"] {
         set(&*store, key, "x").await;
     }
     let first = store.list("p/", None, 2, None).await.unwrap();
-    assert_eq!((first.revision, first.remaining), (begin + 6, 2));
+    assert_eq!((first.revision, first.remaining), (initial + 6, 2));
     assert_eq!(first.next.as_deref(), Some("p/3"));
-    // Between the pages: the next key goes, a new one comes, one changes.
+    // Between the pages, delete the next key, add one and update one.
     store
         .commit(write(vec![delete("p/3", Expect::Anything), put("p/35", Expect::Absent, "new"), put("p/4", Expect::Anything, "changed")]))
         .await
@@ -189,21 +190,21 @@ async fn pages_at_one_revision(place: &impl Place) {
     assert_eq!(second.entries[1].value, "x");
     assert_eq!((second.remaining, second.next), (0, None));
     assert_eq!(keys(&*store, "p/", None).await.unwrap(), ["p/1", "p/2", "p/35", "p/4"]);
-    // A start outside the prefix: before it means all, after it means none.
+    // A start key before the prefix returns everything, and one after it returns nothing.
     let from = async |start| store.list("p/", Some(start), 0, None).await.unwrap().entries.len();
     assert_eq!((from("a").await, from("z").await), (4, 0));
-    assert_eq!(compacted(keys(&*store, "", Some(begin - 1)).await), (begin - 1, begin));
-    assert_eq!(compacted(keys(&*store, "", Some(begin + 8)).await), (begin + 8, begin));
+    assert_eq!(expect_compacted(keys(&*store, "", Some(initial - 1)).await), (initial - 1, initial));
+    assert_eq!(expect_compacted(keys(&*store, "", Some(initial + 8)).await), (initial + 8, initial));
 }
 
-async fn a_watch_replays_then_follows(place: &impl Place) {
-    let store = place.elsewhere().open().await;
+async fn watch_replays_then_streams(backend: &impl TestBackend) {
+    let store = backend.fresh().open().await;
     let before = store.revision().await.unwrap() - 1;
     set(&*store, "a/1", "x").await;
     set(&*store, "b/1", "x").await;
     set(&*store, "a/1", "y").await;
     let mut watch = store.watch("a/", before + 2).await.unwrap();
-    assert_eq!(next(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
+    assert_eq!(next_batch(&mut watch).await, [("a/1".to_owned(), before + 4, true)]);
     set(&*store, "b/1", "y").await;
     store.commit(write(vec![delete("a/1", Expect::Anything), put("a/2", Expect::Absent, "x")])).await.unwrap();
     let batch = watch.recv().await.unwrap().unwrap();
@@ -216,23 +217,23 @@ async fn a_watch_replays_then_follows(place: &impl Place) {
     assert!(watch.recv().await.is_none());
 }
 
-pub(crate) async fn a_large_past_comes_in_portions(store: &dyn Store) {
-    let (begin, large) = (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
+pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
+    let (initial, large) = (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
     for name in ["a", "b", "c"] {
         let ops = (0..2).map(|half| put(&format!("{name}{half}"), Expect::Absent, &large)).collect();
         store.commit(write(ops)).await.unwrap();
     }
-    // In etcd what was written is the past only once it was read.
+    // With etcd, a read ensures that the writes have reached the cached history.
     store.revision().await.unwrap();
-    let mut watch = store.watch("", begin).await.unwrap();
-    for (name, revision) in ["a", "b", "c"].into_iter().zip(begin + 1..) {
-        assert_eq!(next(&mut watch).await, [0, 1].map(|half| (format!("{name}{half}"), revision, true)));
+    let mut watch = store.watch("", initial).await.unwrap();
+    for (name, revision) in ["a", "b", "c"].into_iter().zip(initial + 1..) {
+        assert_eq!(next_batch(&mut watch).await, [0, 1].map(|half| (format!("{name}{half}"), revision, true)));
     }
 }
 
-async fn compaction_forgets_what_is_before(place: &impl Place) {
-    let place = place.elsewhere();
-    let mut store = place.open().await;
+async fn compaction_discards_older_revisions(backend: &impl TestBackend) {
+    let backend = backend.fresh();
+    let mut store = backend.open().await;
     let before = store.revision().await.unwrap() - 1;
     for value in ["1", "2", "3"] {
         set(&*store, "a", value).await;
@@ -243,33 +244,33 @@ async fn compaction_forgets_what_is_before(place: &impl Place) {
     for reopened in [false, true] {
         if reopened {
             drop(store);
-            store = place.open().await;
+            store = backend.open().await;
         }
         assert_eq!(store.revision().await.unwrap(), before + 6);
-        assert_eq!(compacted(keys(&*store, "", Some(before + 3)).await), (before + 3, before + 4));
-        assert_eq!(compacted(store.watch("", before + 3).await), (before + 3, before + 4));
+        assert_eq!(expect_compacted(keys(&*store, "", Some(before + 3)).await), (before + 3, before + 4));
+        assert_eq!(expect_compacted(store.watch("", before + 3).await), (before + 3, before + 4));
         assert_eq!(keys(&*store, "", Some(before + 5)).await.unwrap(), ["a", "b"]);
         let mut watch = store.watch("", before + 4).await.unwrap();
-        assert_eq!(next(&mut watch).await, [("b".to_owned(), before + 5, true), ("b".to_owned(), before + 6, false)]);
+        assert_eq!(next_batch(&mut watch).await, [("b".to_owned(), before + 5, true), ("b".to_owned(), before + 6, false)]);
     }
-    // Beyond the present means: all of it.
+    // A future revision compacts the entire history.
     store.compact(before + 1000).await.unwrap();
-    assert_eq!(compacted(store.watch("", before + 5).await), (before + 5, before + 6));
+    assert_eq!(expect_compacted(store.watch("", before + 5).await), (before + 5, before + 6));
     drop(store);
-    let store = place.open().await;
+    let store = backend.open().await;
     assert_eq!(store.revision().await.unwrap(), before + 6);
     assert_eq!(store.get("a").await.unwrap().0.unwrap().mod_revision, before + 4);
 }
 
-async fn opening_again_goes_on_where_it_stopped(place: &impl Place) {
-    let place = place.elsewhere();
-    let store = place.open().await;
+async fn reopening_preserves_state(backend: &impl TestBackend) {
+    let backend = backend.fresh();
+    let store = backend.open().await;
     let created = set(&*store, "a", "1").await;
     set(&*store, "a", "2").await;
     let ops = vec![put("b", Expect::Absent, "relaxed")];
     let last = store.commit(Transaction { ops, relaxed: true }).await.unwrap();
     drop(store);
-    let store = place.open().await;
+    let store = backend.open().await;
     assert_eq!(store.revision().await.unwrap(), last.revision);
     let entry = store.get("a").await.unwrap().0.unwrap();
     assert_eq!((entry.create_revision, entry.mod_revision), (created, created + 1));
@@ -279,10 +280,10 @@ async fn opening_again_goes_on_where_it_stopped(place: &impl Place) {
     assert_eq!(store.list("", None, 0, Some(created)).await.unwrap().entries[0].value, "1");
 }
 
-async fn many_writers_lose_nothing(place: &impl Place) {
-    let store = place.elsewhere().open().await;
-    let begin = store.revision().await.unwrap();
-    let mut watch = store.watch("", begin).await.unwrap();
+async fn concurrent_writes_are_all_applied(backend: &impl TestBackend) {
+    let store = backend.fresh().open().await;
+    let initial = store.revision().await.unwrap();
+    let mut watch = store.watch("", initial).await.unwrap();
     let writers: Vec<_> = (0..64)
         .map(|writer| {
             let store = Arc::clone(&store);
@@ -299,10 +300,10 @@ async fn many_writers_lose_nothing(place: &impl Place) {
     for writer in writers {
         writer.await.unwrap();
     }
-    assert_eq!(store.revision().await.unwrap(), begin + 64 * 20);
-    let mut seen = begin;
-    while seen < begin + 64 * 20 {
-        for (_, revision, _) in next(&mut watch).await {
+    assert_eq!(store.revision().await.unwrap(), initial + 64 * 20);
+    let mut seen = initial;
+    while seen < initial + 64 * 20 {
+        for (_, revision, _) in next_batch(&mut watch).await {
             assert_eq!(revision, seen + 1);
             seen = revision;
         }

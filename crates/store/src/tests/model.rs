@@ -1,4 +1,5 @@
-//! Property: after any sequence of transactions, compactions and reopenings the store answers like a naive model that keeps every state.
+//! A property test: after any sequence of transactions, compactions and reopens, the store matches
+//! a model that keeps every state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use proptest::prelude::*;
 use crate::error::Error;
 use crate::model::{Change, Entry, Expect, Op, Revision, Transaction};
 use crate::store::Store;
-use crate::tests::conformance::Place;
+use crate::tests::conformance::TestBackend;
 use crate::watch::Watch;
 
 const KEYS: [&str; 6] = ["a", "a/1", "a/2", "b/1", "b/2", "c"];
@@ -21,7 +22,7 @@ pub(crate) enum Step {
         ops: Vec<Op>,
         relaxed: bool,
     },
-    /// Compacts at this share (in percent) of the present revision.
+    /// Compacts at this percentage of the current revision.
     Compact(u64),
     Reopen,
 }
@@ -57,12 +58,12 @@ fn step() -> impl Strategy<Value = Step> {
 
 type State = BTreeMap<Arc<str>, Entry>;
 
-/// Every state there ever was, and every change.
+/// The state at every revision, and every change.
 struct Model {
     states: BTreeMap<Revision, State>,
     changes: Vec<Change>,
     compacted: Revision,
-    /// Of the new store.
+    /// The store's initial revision.
     first: Revision,
 }
 
@@ -71,13 +72,13 @@ impl Model {
         *self.states.last_key_value().unwrap().0
     }
 
-    fn present(&self) -> &State {
+    fn current(&self) -> &State {
         self.states.last_key_value().unwrap().1
     }
 
     fn commit(&mut self, ops: &[Op]) -> Result<Revision, Arc<str>> {
         let revision = self.revision() + 1;
-        let before = self.present().clone();
+        let before = self.current().clone();
         let mut after = before.clone();
         let mut changes = Vec::new();
         let mut equal = true;
@@ -86,8 +87,8 @@ impl Model {
             let met = match op.expect() {
                 Expect::Anything => true,
                 Expect::Absent => previous.is_none(),
-                Expect::Revision(wanted) => previous.map(|e| e.mod_revision) == Some(*wanted),
-                Expect::Value(wanted) => previous.map(|e| &e.value) == Some(wanted),
+                Expect::Revision(expected) => previous.map(|e| e.mod_revision) == Some(*expected),
+                Expect::Value(expected) => previous.map(|e| &e.value) == Some(expected),
             };
             if !met {
                 return Err(op.key().clone());
@@ -130,37 +131,37 @@ async fn compare(store: &dyn Store, model: &Model) {
     assert_eq!(store.revision().await.unwrap(), model.revision());
     for key in KEYS {
         let (entry, revision) = store.get(key).await.unwrap();
-        assert_eq!(entry.as_ref(), model.present().get(key));
+        assert_eq!(entry.as_ref(), model.current().get(key));
         assert_eq!(revision, model.revision());
     }
-    for at in model.first - 1..=model.revision() + 1 {
-        let known = (model.compacted..=model.revision()).contains(&at);
+    for read_revision in model.first - 1..=model.revision() + 1 {
+        let available = (model.compacted..=model.revision()).contains(&read_revision);
         for prefix in PREFIXES {
-            let listed = store.list(prefix, None, 0, Some(at)).await;
-            let watched = store.watch(prefix, at).await;
-            if !known {
-                assert!(is_compacted(&listed) && is_compacted(&watched), "at {at}");
+            let listed = store.list(prefix, None, 0, Some(read_revision)).await;
+            let watched = store.watch(prefix, read_revision).await;
+            if !available {
+                assert!(is_compacted(&listed) && is_compacted(&watched), "at {read_revision}");
                 continue;
             }
-            let state = model.states[&at].iter();
+            let state = model.states[&read_revision].iter();
             let expected: Vec<Entry> = state.filter(|(key, _)| key.starts_with(prefix)).map(|(_, entry)| entry.clone()).collect();
-            assert_eq!(listed.unwrap().entries, expected, "list {prefix} at {at}");
-            assert_eq!(paged(store, prefix, at).await, expected, "pages {prefix} at {at}");
+            assert_eq!(listed.unwrap().entries, expected, "list {prefix} at {read_revision}");
+            assert_eq!(list_paged(store, prefix, read_revision).await, expected, "pages {prefix} at {read_revision}");
             let expected: Vec<Change> =
-                model.changes.iter().filter(|change| change.revision > at && change.key.starts_with(prefix)).cloned().collect();
+                model.changes.iter().filter(|change| change.revision > read_revision && change.key.starts_with(prefix)).cloned().collect();
             let mut replay = Vec::new();
             drain(&mut watched.unwrap(), &mut replay);
-            assert_eq!(replay, expected, "watch {prefix} after {at}");
+            assert_eq!(replay, expected, "watch {prefix} after {read_revision}");
         }
     }
 }
 
-async fn paged(store: &dyn Store, prefix: &str, at: Revision) -> Vec<Entry> {
+async fn list_paged(store: &dyn Store, prefix: &str, read_revision: Revision) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut start: Option<Arc<str>> = None;
     loop {
-        let page = store.list(prefix, start.as_deref(), 2, Some(at)).await.unwrap();
-        assert_eq!(page.revision, at);
+        let page = store.list(prefix, start.as_deref(), 2, Some(read_revision)).await.unwrap();
+        assert_eq!(page.revision, read_revision);
         assert_eq!(page.next.is_some(), page.remaining > 0);
         entries.extend(page.entries);
         start = page.next;
@@ -170,15 +171,15 @@ async fn paged(store: &dyn Store, prefix: &str, at: Revision) -> Vec<Entry> {
     }
 }
 
-/// Follows the model's changes through one long watch that was there from the beginning.
+/// Appends all changes that the watch has ready to `seen`.
 fn drain(watch: &mut Watch, seen: &mut Vec<Change>) {
     while let Ok(batch) = watch.try_recv() {
         seen.extend_from_slice(&batch.unwrap());
     }
 }
 
-/// Steps count revisions as if a new store began at 1.
-fn from(first: Revision, op: Op) -> Op {
+/// Rebases an operation's expected revision, which assumes that the store starts at 1.
+fn shift_revisions(first: Revision, op: Op) -> Op {
     let shifted = |expect| match expect {
         Expect::Revision(revision) => Expect::Revision(first - 1 + revision),
         other => other,
@@ -190,8 +191,8 @@ fn from(first: Revision, op: Op) -> Op {
     }
 }
 
-pub(crate) async fn run(place: &impl Place, steps: Vec<Step>) {
-    let mut store = place.open().await;
+pub(crate) async fn run(backend: &impl TestBackend, steps: Vec<Step>) {
+    let mut store = backend.open().await;
     let first = store.revision().await.unwrap();
     let mut model = Model { states: BTreeMap::from([(first, State::new())]), changes: Vec::new(), compacted: first, first };
     let mut watch = store.watch("", first).await.unwrap();
@@ -199,12 +200,12 @@ pub(crate) async fn run(place: &impl Place, steps: Vec<Step>) {
     for step in steps {
         match step {
             Step::Commit { ops, relaxed } => {
-                let ops: Vec<Op> = ops.into_iter().map(|op| from(first, op)).collect();
+                let ops: Vec<Op> = ops.into_iter().map(|op| shift_revisions(first, op)).collect();
                 let outcome = store.commit(Transaction { ops: ops.clone(), relaxed }).await;
                 let outcome = match outcome {
                     Ok(committed) => Ok(committed.revision),
                     Err(Error::Conflict { key, actual }) => {
-                        assert_eq!(actual.as_ref(), model.present().get(&key));
+                        assert_eq!(actual.as_ref(), model.current().get(&key));
                         Err(key)
                     }
                     Err(other) => panic!("{other}"),
@@ -220,7 +221,7 @@ pub(crate) async fn run(place: &impl Place, steps: Vec<Step>) {
                 assert_eq!(store.revision().await.unwrap(), model.revision());
                 drain(&mut watch, &mut seen);
                 drop(store);
-                store = place.open().await;
+                store = backend.open().await;
                 watch = store.watch("", model.revision()).await.unwrap();
             }
         }

@@ -1,6 +1,6 @@
-//! A SPDY connection and its streams: those that a client opens, or those that we open as one.
+//! The client and server sides of a SPDY connection.
 //!
-//! In: a socket. Out: streams, in order. Never: both kinds on one connection; reads on while a stream's queue is full.
+//! Only the client opens streams. Reading pauses while any stream's queue is full.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ use super::{
 };
 use crate::{
     Socket,
-    limits::{MAX_SPDY_STREAMS, READ_BYTES, STALLED_INPUT_PERIOD, STREAM_CHUNKS_QUEUED, WRITES_QUEUED},
-    stream::{self, Connection, Incoming, Outgoing, ToPeer},
+    limits::{MAX_SPDY_STREAMS, READ_BYTES, STALLED_INPUT_PERIOD, STREAM_QUEUE_CAPACITY, WRITE_QUEUE_CAPACITY},
+    stream::{self, Connection, Incoming, Outgoing, WriteCommand},
 };
 
 /// Status of a RST_STREAM (SPDY draft 3, 2.6.3).
 const PROTOCOL_ERROR: u32 = 1;
 const REFUSED_STREAM: u32 = 3;
-/// Bytes that are put together for one write.
+/// The buffer size at which frames are written out.
 const WRITE_BYTES: usize = 64 * 1024;
 /// A data frame's length has 24 bits.
 const MAX_DATA_BYTES: usize = (1 << 24) - 1;
 
-/// A stream of either kind.
+/// One stream of a SPDY connection.
 #[derive(Debug)]
 pub struct SpdyStream {
     pub headers: Headers,
@@ -38,64 +38,64 @@ pub struct SpdyStream {
     pub reset: oneshot::Receiver<()>,
 }
 
-/// Serves a connection. Streams come out until it ends.
+/// Serves a connection. The receiver yields each stream that the client opens.
 pub fn serve(socket: impl Socket) -> (Connection, mpsc::Receiver<SpdyStream>) {
-    let (wire, writes) = stream::wire();
-    let (opened, streams) = mpsc::channel(STREAM_CHUNKS_QUEUED);
-    let peer = Peer { wire: wire.clone(), opened: Some(opened), last: 0, streams: BTreeMap::new() };
+    let (wire, writes) = stream::write_channel();
+    let (opened, streams) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+    let peer = Peer { wire: wire.clone(), opened: Some(opened), last_stream_id: 0, streams: BTreeMap::new() };
     (start(socket, peer, wire, writes), streams)
 }
 
-/// Is the client of a connection and opens streams with these headers, in this order. They end when the peer ends them or the connection.
-pub async fn call(socket: impl Socket, wanted: Vec<Headers>) -> (Connection, Vec<SpdyStream>) {
-    let (wire, writes) = stream::wire();
-    let mut peer = Peer { wire: wire.clone(), opened: None, last: 0, streams: BTreeMap::new() };
-    let (numbers, streams): (Vec<u32>, Vec<SpdyStream>) =
-        (1..).step_by(2).zip(wanted).map(|(number, headers)| (number, peer.add(number, headers, false))).unzip();
+/// Starts a client connection and opens one stream per header block, in order.
+pub async fn connect(socket: impl Socket, stream_headers: Vec<Headers>) -> (Connection, Vec<SpdyStream>) {
+    let (wire, writes) = stream::write_channel();
+    let mut peer = Peer { wire: wire.clone(), opened: None, last_stream_id: 0, streams: BTreeMap::new() };
+    let (ids, streams): (Vec<u32>, Vec<SpdyStream>) =
+        (1..).step_by(2).zip(stream_headers).map(|(id, headers)| (id, peer.add(id, headers, false))).unzip();
     let connection = start(socket, peer, wire.clone(), writes);
-    for (number, stream) in numbers.into_iter().zip(&streams) {
-        // Who is gone is noticed by reading.
-        let _ = wire.send(ToPeer::Open(number, stream.headers.clone())).await;
+    for (id, stream) in ids.into_iter().zip(&streams) {
+        // The reader detects a closed connection.
+        let _ = wire.send(WriteCommand::Open(id, stream.headers.clone())).await;
     }
     (connection, streams)
 }
 
-fn start(socket: impl Socket, peer: Peer, wire: mpsc::Sender<ToPeer>, writes: mpsc::Receiver<ToPeer>) -> Connection {
+fn start(socket: impl Socket, peer: Peer, wire: mpsc::Sender<WriteCommand>, writes: mpsc::Receiver<WriteCommand>) -> Connection {
     let (read, write) = tokio::io::split(socket);
-    let (ended, gone) = watch::channel(false);
-    let broken = ended.clone();
+    let (closed_by_reader, closed) = watch::channel(false);
+    let closed_by_writer = closed_by_reader.clone();
     let reader = tokio::spawn(async move {
         peer.read(read).await;
-        ended.send_replace(true);
+        closed_by_reader.send_replace(true);
     });
     let writer = tokio::spawn(async move {
         if let Err(error) = write_all(write, writes).await {
-            tracing::debug!(%error, "writing to a SPDY peer");
-            broken.send_replace(true);
+            tracing::debug!(%error, "failed to write to the SPDY peer");
+            closed_by_writer.send_replace(true);
         }
     });
-    Connection::new(wire, reader, writer, gone)
+    Connection::new(wire, reader, writer, closed)
 }
 
 struct Peer {
-    wire: mpsc::Sender<ToPeer>,
-    /// `None`: only we open streams.
+    wire: mpsc::Sender<WriteCommand>,
+    /// Delivers the streams that the peer opens. `None` on the client side.
     opened: Option<mpsc::Sender<SpdyStream>>,
-    /// Highest stream seen.
-    last: u32,
-    streams: BTreeMap<u32, Open>,
+    /// The highest stream ID accepted so far.
+    last_stream_id: u32,
+    streams: BTreeMap<u32, StreamState>,
 }
 
-struct Open {
-    /// None after the peer's end of the stream.
+struct StreamState {
+    /// `None` after the peer has closed its side.
     incoming: Option<mpsc::Sender<Bytes>>,
     /// Dropped with the entry.
     reset: oneshot::Sender<()>,
 }
 
-impl Open {
-    /// Neither side needs it any more.
-    fn is_over(&self) -> bool {
+impl StreamState {
+    /// Returns whether both sides are done with the stream.
+    fn is_finished(&self) -> bool {
         self.reset.is_closed() && self.incoming.as_ref().is_none_or(mpsc::Sender::is_closed)
     }
 }
@@ -104,23 +104,23 @@ impl Peer {
     async fn read(mut self, mut socket: impl AsyncRead + Unpin) {
         let mut decoder = Decoder::default();
         loop {
-            match decoder.frame() {
-                Ok(Some(frame)) => self.take(frame).await,
+            match decoder.next_frame() {
+                Ok(Some(frame)) => self.handle_frame(frame).await,
                 Ok(None) => {
                     decoder.buffer().reserve(READ_BYTES);
                     match socket.read_buf(decoder.buffer()).await {
                         Ok(0) => return,
                         Ok(_) => {}
-                        Err(error) => return tracing::debug!(%error, "reading from a SPDY peer"),
+                        Err(error) => return tracing::debug!(%error, "failed to read from the SPDY peer"),
                     }
                 }
-                // The compression state is lost with the frame: nothing after it can be understood.
-                Err(error) => return tracing::debug!(%error, "a SPDY peer sent what cannot be understood"),
+                // The compression state is now invalid, so no later frame can be decoded.
+                Err(error) => return tracing::debug!(%error, "received an invalid SPDY frame"),
             }
         }
     }
 
-    async fn take(&mut self, frame: Frame) {
+    async fn handle_frame(&mut self, frame: Frame) {
         match frame {
             Frame::SynStream { stream, headers, last } => self.open(stream, headers, last).await,
             Frame::Data { stream, bytes, last } => {
@@ -128,12 +128,14 @@ impl Peer {
                 if let Some(incoming) = &open.incoming
                     && !bytes.is_empty()
                 {
-                    // Nobody reads it: it is discarded.
+                    // The data is discarded if the receiver was dropped.
                     let mut sending = std::pin::pin!(incoming.send(bytes));
                     while tokio::time::timeout(STALLED_INPUT_PERIOD, &mut sending).await.is_err() {
-                        // Not to a server: what it said before it left is still wanted. Not a ping: this side would answer its answer.
+                        // Probe only clients, because output from a server that has closed is still
+                        // needed. Use an empty data frame, because this side would echo the reply
+                        // to a ping.
                         if self.opened.is_some() {
-                            let _ = self.wire.try_send(ToPeer::Data(stream, Bytes::new()));
+                            let _ = self.wire.try_send(WriteCommand::Data(stream, Bytes::new()));
                         }
                     }
                 }
@@ -151,62 +153,62 @@ impl Peer {
                     let _ = open.reset.send(());
                 }
             }
-            // A client's are odd, a server's even; we send none.
+            // This side never starts a ping, so every ping is a request.
             Frame::Ping(id) => {
-                let _ = self.wire.send(ToPeer::PingReply(id)).await;
+                let _ = self.wire.send(WriteCommand::PingReply(id)).await;
             }
             Frame::SynReply { .. } | Frame::Headers { .. } | Frame::Settings(_) | Frame::GoAway { .. } | Frame::WindowUpdate { .. } => {}
         }
     }
 
     async fn open(&mut self, stream: u32, headers: Headers, last: bool) {
-        self.streams.retain(|_, open| !open.is_over());
+        self.streams.retain(|_, open| !open.is_finished());
         let full = self.streams.len() >= MAX_SPDY_STREAMS;
-        let Some(opened) = self.opened.clone().filter(|_| !stream.is_multiple_of(2) && stream > self.last && !full) else {
-            let _ = self.wire.send(ToPeer::Refuse(stream)).await;
+        let Some(opened) = self.opened.clone().filter(|_| !stream.is_multiple_of(2) && stream > self.last_stream_id && !full) else {
+            let _ = self.wire.send(WriteCommand::Reject(stream)).await;
             return;
         };
-        self.last = stream;
+        self.last_stream_id = stream;
         let added = self.add(stream, headers, last);
-        let _ = self.wire.send(ToPeer::Accept(stream)).await;
+        let _ = self.wire.send(WriteCommand::Accept(stream)).await;
         let _ = opened.send(added).await;
     }
 
-    /// `last`: the peer sends nothing on it.
-    fn add(&mut self, number: u32, headers: Headers, last: bool) -> SpdyStream {
-        let (sender, incoming) = stream::incoming();
+    /// Registers a stream. `last` means that the peer has already closed its side.
+    fn add(&mut self, id: u32, headers: Headers, last: bool) -> SpdyStream {
+        let (sender, incoming) = stream::incoming_channel();
         let (reset, was_reset) = oneshot::channel();
-        self.streams.insert(number, Open { incoming: (!last).then_some(sender), reset });
-        SpdyStream { headers, incoming, outgoing: Outgoing::new(number, self.wire.clone()), reset: was_reset }
+        self.streams.insert(id, StreamState { incoming: (!last).then_some(sender), reset });
+        SpdyStream { headers, incoming, outgoing: Outgoing::new(id, self.wire.clone()), reset: was_reset }
     }
 }
 
-async fn write_all(mut socket: impl AsyncWrite + Unpin, mut writes: mpsc::Receiver<ToPeer>) -> std::io::Result<()> {
+async fn write_all(mut socket: impl AsyncWrite + Unpin, mut writes: mpsc::Receiver<WriteCommand>) -> std::io::Result<()> {
     let mut encoder = Encoder::default();
     let mut buffer = BytesMut::new();
-    let mut queued = Vec::with_capacity(WRITES_QUEUED);
+    let mut queued = Vec::with_capacity(WRITE_QUEUE_CAPACITY);
     loop {
-        if writes.recv_many(&mut queued, WRITES_QUEUED).await == 0 {
+        if writes.recv_many(&mut queued, WRITE_QUEUE_CAPACITY).await == 0 {
             return socket.shutdown().await;
         }
         for write in queued.drain(..) {
             let frame = match write {
-                ToPeer::Open(stream, headers) => Frame::SynStream { stream, headers, last: false },
-                ToPeer::Accept(stream) => Frame::SynReply { stream, headers: Headers::default(), last: false },
-                ToPeer::Refuse(stream) => {
+                WriteCommand::Open(stream, headers) => Frame::SynStream { stream, headers, last: false },
+                WriteCommand::Accept(stream) => Frame::SynReply { stream, headers: Headers::default(), last: false },
+                WriteCommand::Reject(stream) => {
                     let status = if stream % 2 == 0 { PROTOCOL_ERROR } else { REFUSED_STREAM };
                     Frame::RstStream { stream, status }
                 }
-                ToPeer::Data(stream, bytes) => {
+                WriteCommand::Data(stream, bytes) => {
                     let mut rest = bytes;
                     while rest.len() > MAX_DATA_BYTES {
                         encoder.write(&Frame::Data { stream, bytes: rest.split_to(MAX_DATA_BYTES), last: false }, &mut buffer);
                     }
                     Frame::Data { stream, bytes: rest, last: false }
                 }
-                ToPeer::End(stream) => Frame::Data { stream, bytes: Bytes::new(), last: true },
-                ToPeer::PingReply(id) => Frame::Ping(id),
-                ToPeer::Close => {
+                WriteCommand::End(stream) => Frame::Data { stream, bytes: Bytes::new(), last: true },
+                WriteCommand::PingReply(id) => Frame::Ping(id),
+                WriteCommand::Close => {
                     socket.write_all(&buffer).await?;
                     return socket.shutdown().await;
                 }

@@ -1,6 +1,4 @@
-//! The dictionary with which SPDY/3 primes the compression of header blocks (SPDY Protocol, draft 3, 2.6.10.1).
-//!
-//! In: nothing. Out: the same bytes that every SPDY/3 peer has. Never: changes; a test compares its checksum with the known one.
+//! The preset zlib dictionary for SPDY/3 header blocks (SPDY Protocol, draft 3, 2.6.10.1).
 
 use std::sync::OnceLock;
 
@@ -73,7 +71,7 @@ const WORDS: &[&str] = &[
     "origin",
 ];
 
-/// Follows the words as it is.
+/// Appended after the words, without a length prefix.
 const TAIL: &str = concat!(
     "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505",
     "203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden404 Not Found",
@@ -83,7 +81,7 @@ const TAIL: &str = concat!(
     "publicprivatemax-age=gzip,deflate,sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.",
 );
 
-/// The bytes.
+/// Returns the dictionary.
 pub fn dictionary() -> &'static [u8] {
     static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
     BYTES.get_or_init(|| {
@@ -102,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_the_one_that_everybody_has() {
+    fn matches_specified_checksum() {
         let (mut a, mut b) = (1u32, 0u32);
         for byte in dictionary() {
             a = (a + u32::from(*byte)) % 65521;

@@ -1,7 +1,7 @@
-//! Frames of SPDY/3.1 (SPDY Protocol, draft 3.1, 2.2 and 2.6).
+//! Encodes and decodes SPDY/3.1 frames (SPDY Protocol, draft 3.1, 2.2 and 2.6).
 //!
-//! In: bytes as they come. Out: frames, and the reverse; the compression of header blocks is part of the state of each direction.
-//! Never: I/O; waits for a whole data frame (it may have 16 MiB): its bytes are handed out as they come.
+//! Each direction keeps its own header compression state. Data frames can be 16 MiB, so the decoder
+//! yields them in pieces as the bytes arrive.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -39,7 +39,7 @@ pub enum Frame {
         stream: u32,
         status: u32,
     },
-    /// Identifiers and values; nothing in them concerns us.
+    /// Setting IDs and values, all of which are ignored.
     Settings(Vec<(u32, u32)>),
     Ping(u32),
     GoAway {
@@ -62,51 +62,56 @@ pub enum Frame {
     },
 }
 
-/// Why a connection cannot go on.
+/// A decoding error, which is fatal for the connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    #[error("SPDY version {0}, not {VERSION}")]
+    #[error("unsupported SPDY version {0}, expected {VERSION}")]
     Version(u16),
-    #[error("a {0} that is too large")]
+    #[error("{0} is too large")]
     TooLarge(&'static str),
-    #[error("a control frame of type {0} that breaks off")]
-    Short(u16),
+    #[error("truncated control frame of type {0}")]
+    Truncated(u16),
     #[error("header block: {0}")]
     Headers(&'static str),
 }
 
-/// The receiving direction.
+/// Decodes incoming frames.
 #[derive(Debug)]
 pub struct Decoder {
     buffer: BytesMut,
     inflater: Inflater,
-    /// Of the data frame whose bytes are coming: stream, what is missing, whether it is the stream's last.
-    open: Option<(u32, usize, bool)>,
+    /// The stream ID, remaining length and FIN flag of a partly received data frame.
+    partial_data: Option<(u32, usize, bool)>,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
-        Decoder { buffer: BytesMut::new(), inflater: Inflater::new(), open: None }
+        Decoder { buffer: BytesMut::new(), inflater: Inflater::new(), partial_data: None }
     }
 }
 
 impl Decoder {
-    /// Where the next bytes of the connection go.
+    /// Returns the buffer to which received bytes are appended.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }
 
-    /// The next frame; `None`: more bytes are needed.
-    pub fn frame(&mut self) -> Result<Option<Frame>, FrameError> {
+    /// Returns the next frame, or `None` if more bytes are needed.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`FrameError`] if a control frame is malformed, too large or of an unsupported
+    /// version.
+    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         loop {
-            if let Some((stream, missing, last)) = self.open {
-                if self.buffer.is_empty() && missing > 0 {
+            if let Some((stream, remaining, last)) = self.partial_data {
+                if self.buffer.is_empty() && remaining > 0 {
                     return Ok(None);
                 }
-                let bytes = self.buffer.split_to(missing.min(self.buffer.len())).freeze();
-                let missing = missing - bytes.len();
-                self.open = (missing > 0).then_some((stream, missing, last));
-                return Ok(Some(Frame::Data { stream, bytes, last: last && missing == 0 }));
+                let bytes = self.buffer.split_to(remaining.min(self.buffer.len())).freeze();
+                let remaining = remaining - bytes.len();
+                self.partial_data = (remaining > 0).then_some((stream, remaining, last));
+                return Ok(Some(Frame::Data { stream, bytes, last: last && remaining == 0 }));
             }
             let Some(head) = self.buffer.first_chunk::<HEAD_BYTES>().copied() else { return Ok(None) };
             let word = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
@@ -114,7 +119,7 @@ impl Decoder {
             let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
             if word & CONTROL == 0 {
                 self.buffer.advance(HEAD_BYTES);
-                self.open = Some((word, length, flags & FIN != 0));
+                self.partial_data = Some((word, length, flags & FIN != 0));
                 continue;
             }
             let version = (word >> 16 & 0x7fff) as u16;
@@ -129,28 +134,28 @@ impl Decoder {
             }
             self.buffer.advance(HEAD_BYTES);
             let body = self.buffer.split_to(length).freeze();
-            if let Some(frame) = self.control((word & 0xffff) as u16, flags & FIN != 0, body)? {
+            if let Some(frame) = self.parse_control((word & 0xffff) as u16, flags & FIN != 0, body)? {
                 return Ok(Some(frame));
             }
         }
     }
 
-    /// `None` for a type that nobody has defined: it is skipped.
-    fn control(&mut self, kind: u16, last: bool, mut body: Bytes) -> Result<Option<Frame>, FrameError> {
-        let mut word = || if body.len() < 4 { Err(FrameError::Short(kind)) } else { Ok(body.get_u32()) };
+    /// Parses a control frame. Returns `None` for unknown types, which are skipped.
+    fn parse_control(&mut self, kind: u16, last: bool, mut body: Bytes) -> Result<Option<Frame>, FrameError> {
+        let mut word = || if body.len() < 4 { Err(FrameError::Truncated(kind)) } else { Ok(body.get_u32()) };
         Ok(Some(match kind {
             SYN_STREAM => {
                 let stream = word()? & !CONTROL;
                 let _associated = word()?;
                 // Priority and credential slot.
                 if body.len() < 2 {
-                    return Err(FrameError::Short(kind));
+                    return Err(FrameError::Truncated(kind));
                 }
                 body.advance(2);
-                Frame::SynStream { stream, headers: self.inflater.headers(&body)?, last }
+                Frame::SynStream { stream, headers: self.inflater.decompress(&body)?, last }
             }
-            SYN_REPLY => Frame::SynReply { stream: word()? & !CONTROL, headers: self.inflater.headers(&body)?, last },
-            HEADERS => Frame::Headers { stream: word()? & !CONTROL, headers: self.inflater.headers(&body)?, last },
+            SYN_REPLY => Frame::SynReply { stream: word()? & !CONTROL, headers: self.inflater.decompress(&body)?, last },
+            HEADERS => Frame::Headers { stream: word()? & !CONTROL, headers: self.inflater.decompress(&body)?, last },
             RST_STREAM => Frame::RstStream { stream: word()? & !CONTROL, status: word()? },
             PING => Frame::Ping(word()?),
             GOAWAY => Frame::GoAway { last_stream: word()? & !CONTROL, status: word()? },
@@ -165,7 +170,7 @@ impl Decoder {
     }
 }
 
-/// The sending direction.
+/// Encodes outgoing frames.
 #[derive(Debug)]
 pub struct Encoder {
     deflater: Deflater,
@@ -178,7 +183,7 @@ impl Default for Encoder {
 }
 
 impl Encoder {
-    /// Appends a frame. Data of 16 MiB and more has to be cut by the caller.
+    /// Appends a frame to `out`. The caller must split data of 16 MiB or more.
     pub fn write(&mut self, frame: &Frame, out: &mut BytesMut) {
         let (kind, last, body) = match frame {
             Frame::Data { stream, bytes, last } => {
@@ -190,14 +195,14 @@ impl Encoder {
             Frame::SynStream { stream, headers, last } => (SYN_STREAM, *last, self.with_headers(&[*stream, 0], &[0, 0], headers)),
             Frame::SynReply { stream, headers, last } => (SYN_REPLY, *last, self.with_headers(&[*stream], &[], headers)),
             Frame::Headers { stream, headers, last } => (HEADERS, *last, self.with_headers(&[*stream], &[], headers)),
-            Frame::RstStream { stream, status } => (RST_STREAM, false, words(&[*stream, *status])),
-            Frame::Ping(id) => (PING, false, words(&[*id])),
-            Frame::GoAway { last_stream, status } => (GOAWAY, false, words(&[*last_stream, *status])),
-            Frame::WindowUpdate { stream, delta } => (WINDOW_UPDATE, false, words(&[*stream, *delta])),
+            Frame::RstStream { stream, status } => (RST_STREAM, false, encode_words(&[*stream, *status])),
+            Frame::Ping(id) => (PING, false, encode_words(&[*id])),
+            Frame::GoAway { last_stream, status } => (GOAWAY, false, encode_words(&[*last_stream, *status])),
+            Frame::WindowUpdate { stream, delta } => (WINDOW_UPDATE, false, encode_words(&[*stream, *delta])),
             Frame::Settings(entries) => {
                 let flat: Vec<u32> =
                     [entries.len() as u32].into_iter().chain(entries.iter().flat_map(|(id, value)| [*id, *value])).collect();
-                (SETTINGS, false, words(&flat))
+                (SETTINGS, false, encode_words(&flat))
             }
         };
         out.put_u32(CONTROL | u32::from(VERSION) << 16 | u32::from(kind));
@@ -205,15 +210,15 @@ impl Encoder {
         out.put_slice(&body);
     }
 
-    fn with_headers(&mut self, head: &[u32], more: &[u8], headers: &Headers) -> Vec<u8> {
-        let mut body = words(head);
-        body.extend_from_slice(more);
-        body.extend(self.deflater.block(headers));
+    fn with_headers(&mut self, head: &[u32], extra: &[u8], headers: &Headers) -> Vec<u8> {
+        let mut body = encode_words(head);
+        body.extend_from_slice(extra);
+        body.extend(self.deflater.compress(headers));
         body
     }
 }
 
-fn words(numbers: &[u32]) -> Vec<u8> {
+fn encode_words(numbers: &[u32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
@@ -227,7 +232,7 @@ mod tests {
     fn decode(decoder: &mut Decoder, bytes: &[u8]) -> Result<Vec<Frame>, FrameError> {
         decoder.buffer().extend_from_slice(bytes);
         let mut frames = Vec::new();
-        while let Some(frame) = decoder.frame()? {
+        while let Some(frame) = decoder.next_frame()? {
             frames.push(frame);
         }
         Ok(frames)
@@ -237,7 +242,7 @@ mod tests {
         Headers(pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect())
     }
 
-    fn encoded(frames: &[Frame]) -> Vec<u8> {
+    fn encode(frames: &[Frame]) -> Vec<u8> {
         let (mut encoder, mut out) = (Encoder::default(), BytesMut::new());
         for frame in frames {
             encoder.write(frame, &mut out);
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_of_frames() {
+    fn frames_round_trip() {
         let cases: [(Frame, &str); 7] = [
             (Frame::RstStream { stream: 1, status: 3 }, "80030003 00000008 00000001 00000003"),
             (Frame::Settings(vec![(4, 100)]), "80030004 0000000c 00000001 00000004 00000064"),
@@ -258,31 +263,31 @@ mod tests {
         ];
         for (frame, text) in cases {
             let bytes = hex::decode(text.replace(' ', "")).unwrap();
-            assert_eq!(encoded(std::slice::from_ref(&frame)), bytes, "{frame:?}");
+            assert_eq!(encode(std::slice::from_ref(&frame)), bytes, "{frame:?}");
             assert_eq!(decode(&mut Decoder::default(), &bytes).unwrap(), [frame]);
         }
     }
 
     #[test]
-    fn refused_bytes() {
+    fn rejects_malformed_frames() {
         let cases: [(&str, FrameError); 5] = [
             ("80020006 00000004 00000001", FrameError::Version(2)),
             ("80030006 00ffffff", FrameError::TooLarge("control frame")),
-            ("80030003 00000004 00000001", FrameError::Short(RST_STREAM)),
-            ("80030004 00000008 7fffffff 00000000", FrameError::Short(SETTINGS)),
-            ("80030002 00000008 00000001 deadbeef", FrameError::Headers("broken compression")),
+            ("80030003 00000004 00000001", FrameError::Truncated(RST_STREAM)),
+            ("80030004 00000008 7fffffff 00000000", FrameError::Truncated(SETTINGS)),
+            ("80030002 00000008 00000001 deadbeef", FrameError::Headers("invalid compressed data")),
         ];
         for (text, error) in cases {
             let bytes = hex::decode(text.replace(' ', "")).unwrap();
             assert_eq!(decode(&mut Decoder::default(), &bytes), Err(error), "{text}");
         }
-        // A type that nobody has defined is skipped.
+        // Unknown frame types are skipped.
         let bytes = hex::decode("80030063 00000001 00 80030006 00000004 00000001".replace(' ', "")).unwrap();
         assert_eq!(decode(&mut Decoder::default(), &bytes).unwrap(), [Frame::Ping(1)]);
     }
 
     #[test]
-    fn header_blocks_share_one_compression() {
+    fn header_blocks_share_compression_state() {
         let error = headers(&[("streamtype", "error"), ("port", "80"), ("requestid", "0")]);
         let data = headers(&[("streamtype", "data"), ("port", "80"), ("requestid", "0")]);
         let frames = [
@@ -291,50 +296,49 @@ mod tests {
             Frame::SynStream { stream: 3, headers: data.clone(), last: false },
             Frame::Headers { stream: 3, headers: data, last: true },
         ];
-        let bytes = encoded(&frames);
-        // The first block begins with the zlib head that names the dictionary of SPDY/3.
+        let bytes = encode(&frames);
+        // The first block starts with a zlib header that identifies the SPDY/3 dictionary.
         assert_eq!(hex::encode(&bytes[18..24]), "78bbe3c6a7c2", "{}", hex::encode(&bytes));
         assert_eq!(decode(&mut Decoder::default(), &bytes).unwrap(), frames);
         let names = headers(&[("StreamType", "x")]);
-        let bytes = encoded(&[Frame::SynStream { stream: 1, headers: names, last: false }]);
+        let bytes = encode(&[Frame::SynStream { stream: 1, headers: names, last: false }]);
         let Frame::SynStream { headers, .. } = decode(&mut Decoder::default(), &bytes).unwrap().remove(0) else { panic!() };
         assert_eq!(headers.get("streamtype"), Some("x"));
     }
 
     #[test]
-    fn a_block_that_explodes_is_refused() {
+    fn rejects_decompression_bomb() {
         let bomb = headers(&[("a", &"x".repeat(2 * crate::limits::MAX_HEADER_BLOCK_BYTES))]);
-        let bytes = encoded(&[Frame::SynStream { stream: 1, headers: bomb, last: false }]);
+        let bytes = encode(&[Frame::SynStream { stream: 1, headers: bomb, last: false }]);
         assert!(bytes.len() < MAX_CONTROL_FRAME_BYTES);
         assert_eq!(decode(&mut Decoder::default(), &bytes), Err(FrameError::TooLarge("header block")));
     }
 
-    /// Parts of one data frame as one.
-    fn joined(frames: Vec<Frame>) -> Vec<Frame> {
-        let mut all: Vec<Frame> = Vec::new();
+    /// Reassembles the pieces of data frames.
+    fn merge_data_frames(frames: Vec<Frame>) -> Vec<Frame> {
+        let mut merged: Vec<Frame> = Vec::new();
         let mut open = false;
         for frame in frames {
-            match (all.last_mut(), frame) {
-                (Some(Frame::Data { stream, bytes, last }), Frame::Data { stream: next, bytes: more, last: end })
+            match (merged.last_mut(), frame) {
+                (Some(Frame::Data { stream, bytes, last }), Frame::Data { stream: next, bytes: extra, last: end })
                     if open && *stream == next =>
                 {
-                    *bytes = [bytes.clone(), more].concat().into();
+                    *bytes = [bytes.clone(), extra].concat().into();
                     *last = end;
                 }
-                (_, frame) => all.push(frame),
+                (_, frame) => merged.push(frame),
             }
-            open = matches!(all.last(), Some(Frame::Data { last: false, .. }));
+            open = matches!(merged.last(), Some(Frame::Data { last: false, .. }));
         }
-        all
+        merged
     }
 
     proptest! {
-        /// However the bytes are cut, the same frames come out.
         #[test]
-        fn cuts_do_not_matter(
+        fn decoding_is_independent_of_chunking(
             lengths in proptest::collection::vec(0usize..300, 1..6),
             names in proptest::collection::vec("[a-z]{1,9}", 1..6),
-            cut in 1usize..50,
+            chunk_size in 1usize..50,
         ) {
             let mut frames = Vec::new();
             for (number, (length, name)) in lengths.iter().zip(&names).enumerate() {
@@ -342,18 +346,17 @@ mod tests {
                 frames.push(Frame::SynStream { stream, headers: headers(&[("streamtype", name)]), last: false });
                 frames.push(Frame::Data { stream, bytes: vec![number as u8; *length].into(), last: true });
             }
-            let bytes = encoded(&frames);
+            let bytes = encode(&frames);
             let mut decoder = Decoder::default();
-            let mut got = Vec::new();
-            for piece in bytes.chunks(cut) {
-                got.extend(decode(&mut decoder, piece).unwrap());
+            let mut decoded = Vec::new();
+            for piece in bytes.chunks(chunk_size) {
+                decoded.extend(decode(&mut decoder, piece).unwrap());
             }
-            prop_assert_eq!(joined(got), frames);
+            prop_assert_eq!(merge_data_frames(decoded), frames);
         }
 
-        /// No input makes it panic or wait with a full frame.
         #[test]
-        fn any_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
+        fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
             let _ = decode(&mut Decoder::default(), &bytes);
             let mut control = vec![0x80, 3, 0];
             control.extend(&bytes);

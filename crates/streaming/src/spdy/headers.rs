@@ -1,14 +1,12 @@
-//! Header blocks: names and values, compressed with one zlib context for each direction of a connection (SPDY draft 3, 2.6.10).
-//!
-//! In: bytes of a block in the order of the connection. Out: headers, and the reverse. Never: more than a named number of bytes for one
-//! block.
+//! SPDY header blocks, compressed with one zlib context per direction (SPDY draft 3, 2.6.10). The
+//! decompressed size is bounded.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
 use super::{dictionary::dictionary, frame::FrameError};
 use crate::limits::{MAX_HEADER_BLOCK_BYTES, MAX_HEADERS};
 
-/// Room that is added while a block is worked on.
+/// The amount by which the output buffer grows.
 const STEP_BYTES: usize = 1024;
 
 /// Names (lower case) and values of one block.
@@ -18,24 +16,24 @@ pub struct Headers(pub Vec<(String, String)>);
 impl Headers {
     /// The value of a header, by its name in lower case.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
     fn parse(block: &[u8]) -> Result<Self, FrameError> {
         let mut rest = block;
-        let count = number(&mut rest)?;
+        let count = read_u32(&mut rest)?;
         if count as usize > MAX_HEADERS {
             return Err(FrameError::TooLarge("header block"));
         }
-        let mut all = Vec::new();
+        let mut headers = Vec::new();
         for _ in 0..count {
-            let name = text(&mut rest)?.to_lowercase();
-            all.push((name, text(&mut rest)?));
+            let name = read_string(&mut rest)?.to_lowercase();
+            headers.push((name, read_string(&mut rest)?));
         }
-        if rest.is_empty() { Ok(Headers(all)) } else { Err(FrameError::Headers("bytes after the last header")) }
+        if rest.is_empty() { Ok(Headers(headers)) } else { Err(FrameError::Headers("bytes after the last header")) }
     }
 
-    fn block(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         let mut block = (self.0.len() as u32).to_be_bytes().to_vec();
         for part in self.0.iter().flat_map(|(name, value)| [name, value]) {
             block.extend_from_slice(&(part.len() as u32).to_be_bytes());
@@ -45,30 +43,36 @@ impl Headers {
     }
 }
 
-fn number(rest: &mut &[u8]) -> Result<u32, FrameError> {
-    let (head, tail) = rest.split_first_chunk::<4>().ok_or(FrameError::Headers("the block breaks off"))?;
+fn read_u32(rest: &mut &[u8]) -> Result<u32, FrameError> {
+    let (head, tail) = rest.split_first_chunk::<4>().ok_or(FrameError::Headers("truncated block"))?;
     *rest = tail;
     Ok(u32::from_be_bytes(*head))
 }
 
-fn text(rest: &mut &[u8]) -> Result<String, FrameError> {
-    let length = number(rest)? as usize;
-    let (head, tail) = rest.split_at_checked(length).ok_or(FrameError::Headers("the block breaks off"))?;
+fn read_string(rest: &mut &[u8]) -> Result<String, FrameError> {
+    let length = read_u32(rest)? as usize;
+    let (head, tail) = rest.split_at_checked(length).ok_or(FrameError::Headers("truncated block"))?;
     *rest = tail;
     String::from_utf8(head.to_vec()).map_err(|_| FrameError::Headers("a header is not UTF-8"))
 }
 
-/// The receiving direction.
+/// Decompresses incoming header blocks.
 #[derive(Debug)]
 pub struct Inflater(Decompress);
 
 impl Inflater {
+    /// Creates the state for a new connection.
     pub fn new() -> Self {
         Inflater(Decompress::new(true))
     }
 
-    /// Blocks must come in the order of the connection, also those of streams that are refused.
-    pub fn headers(&mut self, mut input: &[u8]) -> Result<Headers, FrameError> {
+    /// Decompresses a block. Every block must be passed in order, including those of rejected
+    /// streams.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`FrameError`] if the block is malformed or too large.
+    pub fn decompress(&mut self, mut input: &[u8]) -> Result<Headers, FrameError> {
         let mut block = Vec::with_capacity(STEP_BYTES);
         loop {
             if block.len() > MAX_HEADER_BLOCK_BYTES {
@@ -76,18 +80,18 @@ impl Inflater {
             }
             block.reserve(STEP_BYTES);
             let (read, written) = (self.0.total_in(), self.0.total_out());
-            let done = self.0.decompress_vec(input, &mut block, FlushDecompress::Sync);
+            let result = self.0.decompress_vec(input, &mut block, FlushDecompress::Sync);
             input = &input[(self.0.total_in() - read) as usize..];
-            match done {
+            match result {
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.0.set_dictionary(dictionary()).map_err(|_| FrameError::Headers("another dictionary"))?;
+                    self.0.set_dictionary(dictionary()).map_err(|_| FrameError::Headers("unknown compression dictionary"))?;
                 }
-                Err(_) => return Err(FrameError::Headers("broken compression")),
-                Ok(Status::StreamEnd) => return Err(FrameError::Headers("the compression ended")),
-                // Output has room to spare: everything that the input makes is there.
+                Err(_) => return Err(FrameError::Headers("invalid compressed data")),
+                Ok(Status::StreamEnd) => return Err(FrameError::Headers("unexpected end of the compressed stream")),
+                // Spare output capacity means that all input has been flushed.
                 Ok(_) if input.is_empty() && block.len() < block.capacity() => return Headers::parse(&block),
                 Ok(_) if self.0.total_in() == read && self.0.total_out() == written => {
-                    return Err(FrameError::Headers("broken compression"));
+                    return Err(FrameError::Headers("invalid compressed data"));
                 }
                 Ok(_) => {}
             }
@@ -95,28 +99,30 @@ impl Inflater {
     }
 }
 
-/// The sending direction.
+/// Compresses outgoing header blocks.
 #[derive(Debug)]
 pub struct Deflater(Compress);
 
 impl Deflater {
+    /// Creates the state for a new connection.
     pub fn new() -> Self {
         let mut compress = Compress::new(Compression::default(), true);
-        // Refused only in the middle of a stream; without it blocks are larger but as good.
+        // This can only fail mid-stream, and blocks would still be valid without the dictionary.
         let _ = compress.set_dictionary(dictionary());
         Deflater(compress)
     }
 
-    pub fn block(&mut self, headers: &Headers) -> Vec<u8> {
-        let block = headers.block();
+    /// Encodes and compresses a block.
+    pub fn compress(&mut self, headers: &Headers) -> Vec<u8> {
+        let block = headers.encode();
         let mut input = block.as_slice();
         let mut output = Vec::with_capacity(STEP_BYTES);
         loop {
             output.reserve(STEP_BYTES);
             let read = self.0.total_in();
-            let done = self.0.compress_vec(input, &mut output, FlushCompress::Sync);
+            let result = self.0.compress_vec(input, &mut output, FlushCompress::Sync);
             input = &input[(self.0.total_in() - read) as usize..];
-            if done.is_err() || (input.is_empty() && output.len() < output.capacity()) {
+            if result.is_err() || (input.is_empty() && output.len() < output.capacity()) {
                 return output;
             }
         }

@@ -1,7 +1,7 @@
-//! Channels of a WebSocket: the first byte of each message names the channel (spec/api.md 4.7).
+//! Multiplexes channels over a WebSocket. The first byte of each message is the channel number
+//! (spec/api.md 4.7).
 //!
-//! In: a socket and which channels the client may write. Out: their bytes, and a way to write. Never: a text message's channel guessed; an
-//! error for a channel nobody reads.
+//! Data for channels without a reader is discarded.
 
 use std::collections::BTreeMap;
 
@@ -19,113 +19,115 @@ use tokio_tungstenite::tungstenite::{
 
 use crate::{
     Socket,
-    limits::{LAST_WORD_PAUSE, PONG_PERIOD, READ_BYTES},
-    negotiation::Messages,
-    stream::{self, Connection, Incoming, ToPeer},
+    limits::{FINAL_STATUS_DELAY, PONG_PERIOD, READ_BYTES},
+    negotiation::MessageFormat,
+    stream::{self, Connection, Incoming, WriteCommand},
 };
 
 /// In v5: the next byte is the channel that the client closes.
 const CLOSE_CHANNEL: u8 = 255;
 
-/// What one message says.
+/// A parsed client message.
 #[derive(Debug, PartialEq, Eq)]
-enum Said {
+enum ChannelMessage {
     Data(u8, Bytes),
     Closed(u8),
-    /// Empty messages and such: nothing to do.
-    Nothing,
-    /// No base64 where it should be.
-    Nonsense,
+    /// A message without a payload.
+    Empty,
+    /// Invalid base64.
+    Malformed,
 }
 
-fn said(message: Bytes, form: Messages) -> Said {
+fn parse_message(message: Bytes, format: MessageFormat) -> ChannelMessage {
     match (message.first(), message.get(1)) {
-        (Some(channel), Some(_)) if form.base64 => match (channel.checked_sub(b'0'), BASE64_STANDARD.decode(&message[1..])) {
-            (Some(channel), Ok(bytes)) => Said::Data(channel, bytes.into()),
-            _ => Said::Nonsense,
+        (Some(channel), Some(_)) if format.base64 => match (channel.checked_sub(b'0'), BASE64_STANDARD.decode(&message[1..])) {
+            (Some(channel), Ok(bytes)) => ChannelMessage::Data(channel, bytes.into()),
+            _ => ChannelMessage::Malformed,
         },
-        (Some(&CLOSE_CHANNEL), Some(channel)) if form.close_channels && message.len() == 2 => Said::Closed(*channel),
-        // Before any data kubectl and others send empty messages on their channels, to see whether the connection works.
-        (None, _) | (_, None) => Said::Nothing,
-        (Some(channel), Some(_)) => Said::Data(*channel, message.slice(1..)),
+        (Some(&CLOSE_CHANNEL), Some(channel)) if format.close_channels && message.len() == 2 => ChannelMessage::Closed(*channel),
+        // kubectl and other clients first send empty messages to test the connection.
+        (None, _) | (_, None) => ChannelMessage::Empty,
+        (Some(channel), Some(_)) => ChannelMessage::Data(*channel, message.slice(1..)),
     }
 }
 
-/// A connection with the channels that were asked for.
+/// A connection and its readable channels.
 pub(crate) struct Channels {
     pub(crate) connection: Connection,
-    pub(crate) wire: mpsc::Sender<ToPeer>,
-    /// By channel.
+    pub(crate) wire: mpsc::Sender<WriteCommand>,
+    /// Receivers by channel number.
     pub(crate) incoming: BTreeMap<u8, Incoming>,
 }
 
-/// `readable`: the channels on which the client's bytes are wanted. `last_word`: the channel on which nothing is said before the end.
-pub(crate) fn serve(socket: impl Socket, readable: &[u8], form: Messages, last_word: Option<u8>) -> Channels {
-    let (wire, writes) = stream::wire();
-    let (ended, gone) = watch::channel(false);
-    let broken = ended.clone();
+/// Serves a connection, accepting client data on the `readable` channels. `status_channel` carries
+/// the final status, if there is one.
+pub(crate) fn serve(socket: impl Socket, readable: &[u8], format: MessageFormat, status_channel: Option<u8>) -> Channels {
+    let (wire, writes) = stream::write_channel();
+    let (closed_by_reader, closed) = watch::channel(false);
+    let closed_by_writer = closed_by_reader.clone();
     let mut senders = BTreeMap::new();
     let mut incoming = BTreeMap::new();
     for channel in readable {
-        let (sender, receiver) = stream::incoming();
+        let (sender, receiver) = stream::incoming_channel();
         senders.insert(*channel, sender);
         incoming.insert(*channel, receiver);
     }
-    let (halves, split) = tokio::sync::oneshot::channel();
+    let (sink_sender, sink_receiver) = tokio::sync::oneshot::channel();
     let pongs = wire.clone();
     let reader = tokio::spawn(async move {
         let (sink, mut messages) = super::open(socket).await.split();
-        let _ = halves.send(sink);
-        let mut pong_times = interval(PONG_PERIOD);
-        pong_times.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let _ = sink_sender.send(sink);
+        let mut pong_interval = interval(PONG_PERIOD);
+        pong_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while let Some(message) = messages.next().await {
-            // Text is taken as bytes: the Python client sends that, unless it is given bytes.
+            // Treat text as binary. The Python client sends strings as text messages.
             match message.map(|message| if message.is_text() { Message::Binary(message.into_data()) } else { message }) {
-                Ok(Message::Binary(bytes)) => match said(bytes, form) {
-                    Said::Data(channel, bytes) => {
+                Ok(Message::Binary(bytes)) => match parse_message(bytes, format) {
+                    ChannelMessage::Data(channel, bytes) => {
                         if let Some(sender) = senders.get(&channel) {
-                            pass_on(bytes, sender, &pongs, &mut pong_times).await;
+                            forward_input(bytes, sender, &pongs, &mut pong_interval).await;
                         }
                     }
-                    Said::Closed(channel) => drop(senders.remove(&channel)),
-                    Said::Nothing => {}
-                    Said::Nonsense => {
-                        tracing::debug!("a WebSocket client sent a message that is not in base64");
+                    ChannelMessage::Closed(channel) => drop(senders.remove(&channel)),
+                    ChannelMessage::Empty => {}
+                    ChannelMessage::Malformed => {
+                        tracing::debug!("received a WebSocket message with invalid base64");
                         break;
                     }
                 },
-                // Pings are answered by the library, the close is too.
+                // The library replies to ping and close frames.
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::debug!(%error, "reading from a WebSocket client");
+                    tracing::debug!(%error, "failed to read from the WebSocket client");
                     break;
                 }
             }
         }
-        ended.send_replace(true);
+        closed_by_reader.send_replace(true);
     });
     let writer = tokio::spawn(async move {
-        let Ok(mut sink) = split.await else { return };
-        if let Err(error) = write_all(&mut sink, writes, form.base64, last_word.map(u32::from)).await {
-            tracing::debug!(%error, "writing to a WebSocket client");
-            broken.send_replace(true);
+        let Ok(mut sink) = sink_receiver.await else { return };
+        if let Err(error) = write_all(&mut sink, writes, format.base64, status_channel.map(u32::from)).await {
+            tracing::debug!(%error, "failed to write to the WebSocket client");
+            closed_by_writer.send_replace(true);
         }
     });
-    Channels { connection: Connection::new(wire.clone(), reader, writer, gone), wire, incoming }
+    Channels { connection: Connection::new(wire.clone(), reader, writer, closed), wire, incoming }
 }
 
-/// Gives a stream's reader its bytes in parts, so that a large message is not kept many times. What nobody reads is discarded.
-async fn pass_on(mut bytes: Bytes, to: &mpsc::Sender<Bytes>, pongs: &mpsc::Sender<ToPeer>, pong_times: &mut Interval) {
+/// Forwards a message in chunks, so that the queue cannot hold several large messages. Sends pongs
+/// while blocked, and discards the data if the receiver was dropped.
+async fn forward_input(mut bytes: Bytes, sender: &mpsc::Sender<Bytes>, pongs: &mpsc::Sender<WriteCommand>, pong_interval: &mut Interval) {
     while !bytes.is_empty() {
-        // A client that need not wait has its pings answered, and some are confused by other pongs.
-        if to.capacity() > 0 {
-            pong_times.reset();
+        // Send unsolicited pongs only while blocked, because they confuse some clients.
+        if sender.capacity() > 0 {
+            pong_interval.reset();
         }
-        let mut sending = std::pin::pin!(to.send(bytes.split_to(bytes.len().min(READ_BYTES))));
+        let mut sending = std::pin::pin!(sender.send(bytes.split_to(bytes.len().min(READ_BYTES))));
         loop {
             let pong = async {
-                pong_times.tick().await;
-                let _ = pongs.send(ToPeer::PingReply(0)).await;
+                pong_interval.tick().await;
+                let _ = pongs.send(WriteCommand::PingReply(0)).await;
             };
             tokio::select! {
                 biased;
@@ -139,44 +141,45 @@ async fn pass_on(mut bytes: Bytes, to: &mpsc::Sender<Bytes>, pongs: &mpsc::Sende
     }
 }
 
-async fn write_all<K>(sink: &mut K, mut writes: mpsc::Receiver<ToPeer>, base64: bool, last_word: Option<u32>) -> Result<(), K::Error>
+async fn write_all<K>(sink: &mut K, mut writes: mpsc::Receiver<WriteCommand>, base64: bool, status_channel: Option<u32>) -> Result<(), K::Error>
 where
     K: SinkExt<Message> + Unpin,
 {
-    let mut quiet_from = Some(Instant::now() + LAST_WORD_PAUSE);
+    let mut status_not_before = Some(Instant::now() + FINAL_STATUS_DELAY);
     while let Some(write) = writes.recv().await {
         match &write {
-            ToPeer::Data(channel, _) if Some(*channel) != last_word => quiet_from = Some(Instant::now() + LAST_WORD_PAUSE),
-            ToPeer::Data(..) | ToPeer::Close => {
-                if let Some(time) = quiet_from.take().filter(|_| last_word.is_some()) {
+            WriteCommand::Data(channel, _) if Some(*channel) != status_channel => status_not_before = Some(Instant::now() + FINAL_STATUS_DELAY),
+            WriteCommand::Data(..) | WriteCommand::Close => {
+                if let Some(time) = status_not_before.take().filter(|_| status_channel.is_some()) {
                     tokio::time::sleep_until(time).await;
                 }
             }
             _ => {}
         }
         let message = match write {
-            ToPeer::Data(channel, bytes) if base64 => {
+            WriteCommand::Data(channel, bytes) if base64 => {
                 let mut text = String::from(char::from(b'0' + channel as u8));
                 BASE64_STANDARD.encode_string(&bytes, &mut text);
                 sink.send(Message::Text(text.into())).await?;
                 continue;
             }
-            ToPeer::Data(channel, bytes) => {
+            WriteCommand::Data(channel, bytes) => {
                 let mut message = BytesMut::with_capacity(1 + bytes.len());
                 message.extend_from_slice(&[channel as u8]);
                 message.extend_from_slice(&bytes);
                 message.freeze()
             }
-            ToPeer::Close => {
+            WriteCommand::Close => {
                 let normal = CloseFrame { code: CloseCode::Normal, reason: "".into() };
                 return sink.send(Message::Close(Some(normal))).await;
             }
-            ToPeer::PingReply(_) => {
+            WriteCommand::PingReply(_) => {
                 sink.send(Message::Pong(Bytes::new())).await?;
                 continue;
             }
-            // Only clients close channels: kubectl complains about a server that does. The rest is SPDY's.
-            ToPeer::End(_) | ToPeer::Open(..) | ToPeer::Accept(_) | ToPeer::Refuse(_) => continue,
+            // kubectl reports an error if the server closes a channel. The other commands apply
+            // only to SPDY.
+            WriteCommand::End(_) | WriteCommand::Open(..) | WriteCommand::Accept(_) | WriteCommand::Reject(_) => continue,
         };
         sink.send(Message::Binary(message)).await?;
     }
@@ -188,26 +191,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages() {
-        let data = |channel, bytes: &'static [u8]| Said::Data(channel, Bytes::from_static(bytes));
-        let v4 = Messages::default();
-        let (v5, base64) = (Messages { close_channels: true, ..v4 }, Messages { base64: true, ..v4 });
-        let cases: [(&'static [u8], Messages, Said); 12] = [
+    fn parses_channel_messages() {
+        let data = |channel, bytes: &'static [u8]| ChannelMessage::Data(channel, Bytes::from_static(bytes));
+        let v4 = MessageFormat::default();
+        let (v5, base64) = (MessageFormat { close_channels: true, ..v4 }, MessageFormat { base64: true, ..v4 });
+        let cases: [(&'static [u8], MessageFormat, ChannelMessage); 12] = [
             (b"\x00abc", v5, data(0, b"abc")),
             (b"\x04{}", v4, data(4, b"{}")),
-            (b"\x00", v5, Said::Nothing),
-            (b"", v5, Said::Nothing),
-            (b"\xff\x00", v5, Said::Closed(0)),
+            (b"\x00", v5, ChannelMessage::Empty),
+            (b"", v5, ChannelMessage::Empty),
+            (b"\xff\x00", v5, ChannelMessage::Closed(0)),
             (b"\xff\x00", v4, data(255, b"\x00")),
             (b"\xff\x00\x00", v5, data(255, b"\x00\x00")),
-            (b"\xff", v5, Said::Nothing),
+            (b"\xff", v5, ChannelMessage::Empty),
             (b"0YWJj", base64, data(0, b"abc")),
             (b"4e30=", base64, data(4, b"{}")),
-            (b"0", base64, Said::Nothing),
-            (b"0a!", base64, Said::Nonsense),
+            (b"0", base64, ChannelMessage::Empty),
+            (b"0a!", base64, ChannelMessage::Malformed),
         ];
-        for (bytes, form, expected) in cases {
-            assert_eq!(said(Bytes::from_static(bytes), form), expected, "{bytes:?}");
+        for (bytes, format, expected) in cases {
+            assert_eq!(parse_message(Bytes::from_static(bytes), format), expected, "{bytes:?}");
         }
     }
 }

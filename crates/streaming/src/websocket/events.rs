@@ -1,6 +1,4 @@
-//! A watch or a log for clients that read it from a WebSocket.
-//!
-//! In: chunks of a plain answer. Out: messages. Never: an answer to what the client says, beyond the protocol's own.
+//! Streams a watch or a log over a WebSocket. Data from the client is ignored.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -10,7 +8,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::open;
 use crate::Socket;
 
-/// A text message for each line, without its end.
+/// Sends each line as a text message, without the newline.
 pub async fn send_lines(socket: impl Socket, chunks: impl Stream<Item = Bytes> + Send) {
     let messages = chunks.flat_map(|chunk| {
         let lines = chunk.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
@@ -19,21 +17,23 @@ pub async fn send_lines(socket: impl Socket, chunks: impl Stream<Item = Bytes> +
     send(socket, messages).await;
 }
 
-/// A message for each chunk, after an empty one that tells browsers that it has begun. None: the rest is lost, so there is no proper end.
+/// Sends each chunk as a message, after an empty one that signals the start to browsers. A `None`
+/// chunk aborts the connection without a close frame.
 pub async fn send_bytes(socket: impl Socket, chunks: impl Stream<Item = Option<Bytes>> + Send, base64: bool) {
     let message = move |chunk: Bytes| if base64 { Message::text(STANDARD.encode(chunk)) } else { Message::Binary(chunk) };
     send(socket, stream::iter([Some(Bytes::new())]).chain(chunks).map(move |chunk| chunk.map(message))).await;
 }
 
-/// Sends until the messages end, then closes; or until the client is gone. None is one that could not be made: that breaks off.
+/// Sends all messages and closes the connection. Stops early if the client disconnects or a message
+/// is `None`.
 async fn send(socket: impl Socket, messages: impl Stream<Item = Option<Message>> + Send) {
     let mut socket = open(socket).await;
     let mut messages = std::pin::pin!(messages);
     loop {
         let message = tokio::select! {
             biased;
-            // Pings are answered by reading.
-            heard = socket.next() => match heard {
+            // Reading also replies to pings.
+            received = socket.next() => match received {
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return,
                 Some(Ok(_)) => continue,
             },
@@ -47,7 +47,7 @@ async fn send(socket: impl Socket, messages: impl Stream<Item = Option<Message>>
             }
             Some(None) => return,
             None => {
-                // A client that does not hear this any more has ended too.
+                // This fails only if the client has already disconnected.
                 let _ = socket.close(None).await;
                 return;
             }

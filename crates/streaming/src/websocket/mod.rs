@@ -1,6 +1,6 @@
-//! WebSocket connections: channels in the first byte of each message, a tunnel for SPDY, or a watch or a log as messages.
+//! WebSocket transports: multiplexed channels, a SPDY tunnel, and watch and log streams.
 //!
-//! In: an upgraded socket. Out: streams of bytes. Never: the handshake (see `negotiation`); extensions.
+//! The handshake is in [`crate::negotiation`]. Extensions are not supported.
 
 mod channels;
 mod events;

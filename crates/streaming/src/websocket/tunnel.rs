@@ -1,6 +1,4 @@
-//! A WebSocket as a plain socket: the bytes of all binary messages in a row (`SPDY/3.1+portforward.k8s.io`).
-//!
-//! In: an upgraded socket. Out: a socket. Never: looks at the bytes.
+//! Exposes the binary messages of a WebSocket as a byte stream (`SPDY/3.1+portforward.k8s.io`).
 
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
@@ -15,12 +13,12 @@ use crate::{
     limits::{READ_BYTES, TUNNEL_BYTES},
 };
 
-/// The tunnel ends with either side.
+/// Starts a tunnel that closes when either side does.
 pub(crate) fn tunnel(socket: impl Socket) -> DuplexStream {
-    let (near, far) = tokio::io::duplex(TUNNEL_BYTES);
+    let (local, remote) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {
         let (mut sink, mut messages) = super::open(socket).await.split();
-        let (mut read, mut write) = tokio::io::split(far);
+        let (mut read, mut write) = tokio::io::split(remote);
         let inbound = async {
             while let Some(Ok(message)) = messages.next().await {
                 if let Message::Binary(bytes) = message
@@ -48,5 +46,5 @@ pub(crate) fn tunnel(socket: impl Socket) -> DuplexStream {
         };
         tokio::join!(inbound, outbound);
     });
-    near
+    local
 }

@@ -16,23 +16,23 @@ use serde_json::{Value, json};
 
 use crate::{fixture, report::Row, usage};
 
-/// At a time, for all.
+/// The number of concurrent containers or processes for every system.
 const CONCURRENCY: usize = 8;
 
 pub fn run() -> Vec<Row> {
-    let (rounds, containers) = (super::setting("BENCH_ROUNDS", 5), super::setting("BENCH_CONTAINERS", 1000));
+    let (rounds, containers) = (super::env_setting("BENCH_ROUNDS", 5), super::env_setting("BENCH_CONTAINERS", 1000));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);
     let jobs = runtime.block_on(super::connect(&server));
     let directory = tempfile::tempdir().unwrap();
-    let bundle = make_bundle(directory.path());
+    let bundle = create_bundle(directory.path());
     let containerd = Containerd::start(directory.path());
     let row = |name: &str| Row::new(name, "/s", Vec::new());
-    let mut ours = row("containers of one Job");
+    let mut piecework = row("containers of one Job");
     let mut runc = row("`runc run`");
     let mut ctr = row("`ctr run`");
-    // Slurm and Kubernetes start a few a second.
+    // Slurm and Kubernetes start only a few per second, so they get small counts.
     let mut scripts = vec![
         (row("HyperQueue"), "hyperqueue", 2000),
         (row("Slurm"), "slurm", 24),
@@ -42,31 +42,32 @@ pub fn run() -> Vec<Row> {
     if fixture::has_kubernetes() {
         scripts.push((row("Kubernetes with containerd"), "kubernetes", 48));
     }
-    let mut load = Row::of_load();
+    let mut load = Row::load_average();
     for round in 0..rounds {
         load.values.push(usage::load_average());
         let manifest = super::manifest(&format!("many-{round}"), containers, CONCURRENCY, "true");
-        ours.values.push(containers as f64 / runtime.block_on(super::job(&jobs, manifest, async {})));
-        runc.values.push(200.0 / many(200, |number| build_runc_command(&bundle, round, number)));
-        ctr.values.push(100.0 / many(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
+        piecework.values.push(containers as f64 / runtime.block_on(super::time_job(&jobs, manifest, async {})));
+        runc.values.push(200.0 / time_commands(200, |number| build_runc_command(&bundle, round, number)));
+        ctr.values.push(100.0 / time_commands(100, |number| containerd.command(&bundle.join("rootfs"), round, number)));
         for (row, script, count) in &mut scripts {
-            row.values.push(*count as f64 / others(script, *count));
+            row.values.push(*count as f64 / time_baseline(script, *count));
         }
-        println!("round {round}: ours {:.0}/s, runc {:.0}/s", ours.values[round], runc.values[round]);
+        println!("round {round}: piecework {:.0}/s, runc {:.0}/s", piecework.values[round], runc.values[round]);
     }
     let scripted: Vec<Row> = scripts.into_iter().map(|(row, ..)| row).collect();
-    let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&scripted).map(|theirs| ours.times(theirs)).collect();
-    rows.extend([ours, runc, ctr].into_iter().chain(scripted).chain([load]));
+    let mut rows: Vec<Row> = [&runc, &ctr].into_iter().chain(&scripted).map(|baseline| piecework.ratio_to(baseline)).collect();
+    rows.extend([piecework, runc, ctr].into_iter().chain(scripted).chain([load]));
     rows
 }
 
-/// Seconds that `testing/bench/baselines/NAME` measured for so many programs. It runs in a network of its own: they talk to themselves only.
-fn others(name: &str, count: usize) -> f64 {
+/// Runs `testing/bench/baselines/NAME` for `count` processes in an isolated network namespace, and
+/// returns the seconds that it reports.
+fn time_baseline(name: &str, count: usize) -> f64 {
     let script = fixture::repository().join("testing/bench/baselines").join(name);
-    // Names are looked up only where there is an address beside 127.0.0.1.
-    let inside = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && exec \"$0\" \"$@\"";
+    // Name resolution needs an address other than 127.0.0.1.
+    let setup = "ip link set lo up && ip address add 192.0.2.1/32 dev lo && exec \"$0\" \"$@\"";
     let output = Command::new("unshare")
-        .args(["--net", "sh", "-c", inside])
+        .args(["--net", "sh", "-c", setup])
         .arg(&script)
         .args([count.to_string(), CONCURRENCY.to_string()])
         .stderr(Stdio::inherit())
@@ -77,8 +78,8 @@ fn others(name: &str, count: usize) -> f64 {
     text.lines().last().unwrap().parse().unwrap()
 }
 
-/// Seconds for `count` commands, so many at a time.
-fn many(count: usize, command: impl Fn(usize) -> Command + Sync) -> f64 {
+/// Returns the seconds needed to run `count` commands, `CONCURRENCY` at a time.
+fn time_commands(count: usize, command: impl Fn(usize) -> Command + Sync) -> f64 {
     let next = AtomicUsize::new(0);
     let start = Instant::now();
     std::thread::scope(|scope| {
@@ -99,7 +100,7 @@ fn many(count: usize, command: impl Fn(usize) -> Command + Sync) -> f64 {
 }
 
 /// An OCI bundle of the same busybox, with runc's default spec but no terminal.
-fn make_bundle(directory: &Path) -> PathBuf {
+fn create_bundle(directory: &Path) -> PathBuf {
     let bundle = directory.join("bundle");
     let root = bundle.join("rootfs");
     for directory in ["bin", "proc", "sys", "dev", "tmp"] {
@@ -122,7 +123,7 @@ fn build_runc_command(bundle: &Path, round: usize, number: usize) -> Command {
     command
 }
 
-/// A containerd of our own.
+/// A private containerd instance.
 struct Containerd {
     process: Child,
     address: String,
@@ -141,7 +142,7 @@ impl Containerd {
         let process = Command::new("containerd").arg("-c").arg(&config).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut process = process.expect("containerd is not installed: run scripts/setup bench");
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        assert!(lines.by_ref().any(|line| line.unwrap().contains("successfully booted")), "containerd started");
+        assert!(lines.by_ref().any(|line| line.unwrap().contains("successfully booted")), "containerd failed to start");
         std::thread::spawn(move || lines.for_each(drop));
         Containerd { process, address }
     }

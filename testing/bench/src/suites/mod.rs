@@ -48,6 +48,11 @@ pub enum Suite {
 }
 
 /// Runs `suite`, prints its results and writes them to `--json` or `target/bench/NAME.json`.
+///
+/// # Errors
+///
+/// Fails if an option does not apply to suites, if root is required, or if the results cannot be
+/// written.
 pub fn run(suite: Suite, options: &BenchOptions) -> anyhow::Result<()> {
     ensure!(options.rounds == 1, "--rounds does not apply to suites: set BENCH_ROUNDS");
     ensure!(options.work_dir.is_none(), "--work-dir does not apply to suites: set TMPDIR");
@@ -104,8 +109,9 @@ fn manifest(name: &str, completions: usize, parallelism: usize, program: &str) -
     })
 }
 
-/// Seconds from the creation of a Job until its Complete condition was seen. Then `look` is awaited, and everything of the Job removed.
-async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()>) -> f64 {
+/// Returns the seconds from creating a Job until it is Complete. Awaits `inspect` before deleting
+/// the Job and its Pods.
+async fn time_job(jobs: &Api<Job>, manifest: Value, inspect: impl Future<Output = ()>) -> f64 {
     let job: Job = serde_json::from_value(manifest).unwrap();
     let name = job.metadata.name.as_deref().unwrap();
     let start = Instant::now();
@@ -119,25 +125,25 @@ async fn job(jobs: &Api<Job>, manifest: Value, look: impl Future<Output = ()>) -
         assert!(!conditions.iter().any(|condition| condition.type_ == "Failed"), "{name} failed");
         seconds = conditions.iter().any(|condition| condition.type_ == "Complete").then(|| start.elapsed().as_secs_f64());
     }
-    look.await;
+    inspect.await;
     let parameters = DeleteParams { propagation_policy: Some(PropagationPolicy::Foreground), ..Default::default() };
     jobs.delete(name, &parameters).await.unwrap();
     while !matches!(events.try_next().await.unwrap(), Some(WatchEvent::Deleted(_))) {}
     seconds.unwrap()
 }
 
-/// A number from the environment.
-fn setting(name: &str, default: usize) -> usize {
+/// Reads a number from the environment.
+fn env_setting(name: &str, default: usize) -> usize {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
-/// What `piecework-bench` measures with these arguments: a server and its clients in a process of their own.
-fn piecework_bench(arguments: &[&str]) -> Vec<Row> {
-    let figures = tempfile::NamedTempFile::new().unwrap();
+/// Runs `piecework-bench` in a child process and returns its results.
+fn run_workload(arguments: &[&str]) -> Vec<Row> {
+    let results_file = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(arguments).arg("--json").arg(figures.path()).stdout(Stdio::null());
-    // Under load it warns of much, as of Events that it drops.
+    command.args(arguments).arg("--json").arg(results_file.path()).stdout(Stdio::null());
+    // Capture stderr, which is noisy under load, for example about dropped Events.
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", fixture::text(&output));
-    serde_json::from_slice::<Report>(&fs::read(figures).unwrap()).unwrap().rows
+    serde_json::from_slice::<Report>(&fs::read(results_file).unwrap()).unwrap().rows
 }

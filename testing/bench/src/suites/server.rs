@@ -19,70 +19,70 @@ use kube::{Api, api::LogParams};
 use crate::{fixture, report::Row, server::find_binary, usage};
 
 const STARTS: usize = 10;
-/// Rounds of latencies and idleness.
+/// The number of servers, each one round of latency and idle measurements.
 const SERVERS: usize = 5;
 const JOBS: usize = 300;
-/// Jobs before the ones that count: they warm the caches.
-const FIRST: usize = 3;
+/// The number of unmeasured Jobs that warm the caches.
+const WARMUP_JOBS: usize = 3;
 const IDLE_WINDOW: Duration = Duration::from_secs(60);
-/// In the store of a server that starts again.
+/// The number of stored objects in the restart benchmark.
 const OBJECTS: usize = 100_000;
 
 pub fn run() -> Vec<Row> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let mut rows = vec![Row::new("server start to ready", "ms", server_starts())];
-    // Servers that are idle do not disturb one that works, so their minutes overlap.
+    let mut rows = vec![Row::new("server start to ready", "ms", time_server_starts())];
+    // Idle servers do not disturb a busy one, so their measurement windows can overlap.
     let data_dirs = [(); SERVERS].map(|()| super::create_data_dir());
     let servers = data_dirs.each_ref().map(|data_dir| super::start_server(data_dir.path(), &[]));
     let processes = servers.each_ref().map(|server| server.pid());
-    let mut load = Row::of_load();
-    let before = processes.map(|process| thread::spawn(move || idle(process, "idle server, just started")));
-    before.into_iter().flat_map(|waits| waits.join().unwrap()).for_each(|row| row.add_to(&mut rows));
+    let mut load = Row::load_average();
+    let before = processes.map(|process| thread::spawn(move || measure_idle(process, "idle server, just started")));
+    before.into_iter().flat_map(|handle| handle.join().unwrap()).for_each(|row| row.add_to(&mut rows));
     let mut after = Vec::new();
     for (server, process) in servers.iter().zip(processes) {
         load.values.push(usage::load_average());
         let jobs = runtime.block_on(super::connect(server));
-        let to_complete = |name: &str| runtime.block_on(super::job(&jobs, super::manifest(name, 1, 1, "true"), async {}));
-        let to_output = |name: &str| runtime.block_on(to_first_output(&jobs, name));
+        let to_complete = |name: &str| runtime.block_on(super::time_job(&jobs, super::manifest(name, 1, 1, "true"), async {}));
+        let to_output = |name: &str| runtime.block_on(time_to_first_output(&jobs, name));
         let times = [
-            latencies("one-Pod `true` Job, create to Complete", to_complete),
-            latencies("one-Pod `echo` Job, create to its first output", to_output),
+            measure_latencies("one-Pod `true` Job, create to Complete", to_complete),
+            measure_latencies("one-Pod `echo` Job, create to its first output", to_output),
         ];
         times.into_iter().flatten().for_each(|row| row.add_to(&mut rows));
-        // In the first minute it clears up after them.
-        let minutes = ["idle server, after those Jobs", "idle server, in the second minute after them"];
-        after.push(thread::spawn(move || minutes.map(|name| idle(process, name))));
+        // The first minute includes cleanup after the Jobs.
+        let minutes = ["idle server, first minute after the Jobs", "idle server, second minute after the Jobs"];
+        after.push(thread::spawn(move || minutes.map(|name| measure_idle(process, name))));
     }
-    after.into_iter().flat_map(|waits| waits.join().unwrap()).flatten().for_each(|row| row.add_to(&mut rows));
+    after.into_iter().flat_map(|handle| handle.join().unwrap()).flatten().for_each(|row| row.add_to(&mut rows));
     drop(servers);
-    rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", runs()));
-    rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(restarts())));
+    rows.push(Row::new("`piecework run` of a `true` Job, exec to exit", "ms", time_runs()));
+    rows.push(Row::new(format!("restart with {OBJECTS} objects of 2 KiB, to ready"), "ms", runtime.block_on(time_restarts())));
     rows.push(load);
     rows
 }
 
-/// The median, and the 99th of a hundred. `seconds`: of one Job of that name.
-fn latencies(what: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
-    let mut times: Vec<f64> = (0..JOBS + FIRST).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
-    times.drain(..FIRST);
+/// Returns the median and p99 latency. `seconds` runs and times one Job with the given name.
+fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [Row; 2] {
+    let mut times: Vec<f64> = (0..JOBS + WARMUP_JOBS).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
+    times.drain(..WARMUP_JOBS);
     times.sort_by(f64::total_cmp);
-    let (middle, slow) = (times[times.len() / 2], times[times.len() * 99 / 100]);
-    [Row::new(what, "ms", vec![middle]), Row::new(format!("{what}: 99 of a hundred are faster"), "ms", vec![slow])]
+    let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    [Row::new(label, "ms", vec![median]), Row::new(format!("{label}: p99"), "ms", vec![p99])]
 }
 
-/// Seconds until a container's first line has reached its log: its first instruction was before that.
-async fn to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
+/// Returns the seconds until a container's first log line, an upper bound on its start latency.
+async fn time_to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
     let pods: Api<Pod> = Api::default_namespaced(jobs.clone().into_client());
-    let (begun, mut log) = (Timestamp::now(), String::new());
+    let (start, mut log) = (Timestamp::now(), String::new());
     let read = async {
         let pod = pods.list_metadata(&Default::default()).await.unwrap().items.remove(0).metadata.name.unwrap();
         log = pods.logs(&pod, &LogParams { timestamps: true, ..LogParams::default() }).await.unwrap();
     };
-    super::job(jobs, super::manifest(name, 1, 1, "echo"), read).await;
-    log.trim().parse::<Timestamp>().unwrap().duration_since(begun).as_secs_f64()
+    super::time_job(jobs, super::manifest(name, 1, 1, "echo"), read).await;
+    log.trim().parse::<Timestamp>().unwrap().duration_since(start).as_secs_f64()
 }
 
-fn runs() -> Vec<f64> {
+fn time_runs() -> Vec<f64> {
     let (binary, data_dir) = (find_binary().unwrap(), super::create_data_dir());
     let file = data_dir.path().join("true.yaml");
     fs::write(&file, super::manifest("one", 1, 1, "true").to_string()).unwrap();
@@ -95,7 +95,7 @@ fn runs() -> Vec<f64> {
     (0..STARTS).map(run).collect()
 }
 
-async fn restarts() -> Vec<f64> {
+async fn time_restarts() -> Vec<f64> {
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);
     let maps: Api<ConfigMap> = Api::default_namespaced(super::connect(&server).await.into_client());
@@ -117,19 +117,19 @@ fn start_to_ready(data: &Path) -> f64 {
     time
 }
 
-fn server_starts() -> Vec<f64> {
+fn time_server_starts() -> Vec<f64> {
     let directory = tempfile::tempdir().unwrap();
     (0..STARTS).map(|round| start_to_ready(&directory.path().join(round.to_string()))).collect()
 }
 
-/// Resident memory and the share of one core that the server uses while nothing happens.
-fn idle(process: u32, name: &str) -> [Row; 3] {
+/// Measures the memory and CPU usage of an idle server.
+fn measure_idle(process: u32, name: &str) -> [Row; 3] {
     let before = usage::cpu_seconds(process);
     thread::sleep(IDLE_WINDOW);
     let cpu = (usage::cpu_seconds(process) - before) / IDLE_WINDOW.as_secs_f64() * 100.0;
     [
         Row::new(format!("{name}: RSS"), "MiB", vec![usage::memory_mib(process, "VmRSS")]),
         Row::new(format!("{name}: anonymous memory"), "MiB", vec![usage::memory_mib(process, "RssAnon")]),
-        Row::new(format!("{name}: processor"), "% of a core", vec![cpu]),
+        Row::new(format!("{name}: CPU"), "% of a core", vec![cpu]),
     ]
 }

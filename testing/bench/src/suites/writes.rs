@@ -33,39 +33,39 @@ pub fn run() -> Vec<Row> {
     let mut store = row("into our store alone");
     let mut etcd = row("into etcd, over gRPC without TLS");
     let mut etcd_with_tls = row("into etcd, over gRPC with TLS");
-    let mut load = Row::of_load();
+    let mut load = Row::load_average();
     for _ in 0..ROUNDS {
         load.values.push(usage::load_average());
-        api_server.values.push(through_api_server());
-        store.values.push(runtime.block_on(into_store()));
-        etcd.values.push(runtime.block_on(into_etcd(false)));
-        etcd_with_tls.values.push(runtime.block_on(into_etcd(true)));
+        api_server.values.push(measure_api_server());
+        store.values.push(runtime.block_on(measure_store()));
+        etcd.values.push(runtime.block_on(measure_etcd(false)));
+        etcd_with_tls.values.push(runtime.block_on(measure_etcd(true)));
     }
     let rows =
-        [api_server.times(&etcd), api_server.times(&etcd_with_tls), store.times(&etcd), api_server, store, etcd, etcd_with_tls, load];
+        [api_server.ratio_to(&etcd), api_server.ratio_to(&etcd_with_tls), store.ratio_to(&etcd), api_server, store, etcd, etcd_with_tls, load];
     rows.into()
 }
 
-/// The object as the API server stores it. Put together as text, as by `piecework-bench writes`: clients share the machine with what they
-/// measure.
+/// Returns a ConfigMap as the API server stores it. It is formatted directly, as in
+/// `piecework-bench writes`, because clients share the CPU with the system under test.
 fn object(number: usize) -> Vec<u8> {
-    const GIVEN: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
+    const SERVER_FIELDS: &str = r#""namespace":"default","uid":"00000000-0000-4000-8000-000000000000","creationTimestamp":"2026-01-01T00:00:00Z""#;
     let data = "x".repeat(BYTES);
-    format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"write-{number}",{GIVEN}}},"data":{{"data":"{data}"}}}}"#).into()
+    format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"write-{number}",{SERVER_FIELDS}}},"data":{{"data":"{data}"}}}}"#).into()
 }
 
-fn through_api_server() -> f64 {
+fn measure_api_server() -> f64 {
     let rows =
-        super::piecework_bench(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
+        super::run_workload(&["writes", &format!("--writes={WRITES}"), &format!("--clients={WRITERS}"), &format!("--bytes={BYTES}")]);
     rows.iter().find(|row| row.unit == "writes/s").unwrap().values[0]
 }
 
-async fn into_store() -> f64 {
+async fn measure_store() -> f64 {
     let directory = tempfile::tempdir().unwrap();
     let store = EmbeddedStore::open(&directory.path().join("store"), EmbeddedOptions::default()).unwrap();
-    let written = Arc::clone(&store);
-    let rate = rate(move |number| {
-        let store = Arc::clone(&written);
+    let shared_store = Arc::clone(&store);
+    let rate = measure_rate(move |number| {
+        let store = Arc::clone(&shared_store);
         async move {
             let put = Op::Put {
                 key: format!("/core/configmaps/default/write-{number}").into(),
@@ -80,15 +80,15 @@ async fn into_store() -> f64 {
     rate
 }
 
-async fn into_etcd(tls: bool) -> f64 {
-    let member = Member::start(tls);
-    // As many connections as our clients have.
+async fn measure_etcd(tls: bool) -> f64 {
+    let member = EtcdMember::start(tls);
+    // Use as many connections as the API server benchmark.
     let mut channels = Vec::new();
     for _ in 0..WRITERS {
         channels.push(member.connect().await);
     }
     let channels = Arc::new(channels);
-    rate(move |number| {
+    measure_rate(move |number| {
         let channels = Arc::clone(&channels);
         async move {
             let key = format!("/registry/configmaps/default/write-{number}").into_bytes();
@@ -105,14 +105,14 @@ async fn put(channel: Channel, request: PutRequest) -> Result<(), tonic::Status>
     client.unary(tonic::Request::new(request), PathAndQuery::from_static("/etcdserverpb.KV/Put"), codec).await.map(drop)
 }
 
-/// An etcd of its own, with its data on the same disk as ours.
-struct Member {
+/// A private etcd member on the same disk as the embedded store.
+struct EtcdMember {
     process: Child,
     endpoint: Endpoint,
     _directory: tempfile::TempDir,
 }
 
-impl Member {
+impl EtcdMember {
     fn start(tls: bool) -> Self {
         let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let (directory, scheme) = (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
@@ -121,41 +121,41 @@ impl Member {
         let arguments = etcd_fixture::arguments("m", &directory.path().join("data"), &url, &peer, &format!("m={peer}"), tls.as_ref());
         let mut endpoint = Endpoint::from_shared(url).unwrap();
         if let Some(tls) = tls {
-            // The member's own certificate is good for a client too.
+            // The member's certificate is also valid for client authentication.
             let [ca, certificate, key] = [tls.ca, tls.certificate, tls.key].map(|file| std::fs::read(file).unwrap());
             let trust = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(ca));
             endpoint = endpoint.tls_config(trust.identity(Identity::from_pem(certificate, key))).unwrap();
         }
         let process = Command::new("etcd").args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Member { process: process.expect("etcd is not installed: run scripts/setup bench"), endpoint, _directory: directory }
+        EtcdMember { process: process.expect("etcd is not installed: run scripts/setup bench"), endpoint, _directory: directory }
     }
 
-    /// A connection on which a write has succeeded.
+    /// Connects, retrying until a write succeeds.
     async fn connect(&self) -> Channel {
-        let begun = Instant::now();
+        let start = Instant::now();
         loop {
             if let Ok(channel) = self.endpoint.connect().await
                 && put(channel.clone(), PutRequest { key: b"ready".to_vec(), ..PutRequest::default() }).await.is_ok()
             {
                 return channel;
             }
-            assert!(begun.elapsed() < Duration::from_secs(30), "etcd does not answer");
+            assert!(start.elapsed() < Duration::from_secs(30), "timed out waiting for etcd");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
 }
 
-impl Drop for Member {
+impl Drop for EtcdMember {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// Writes a second when so many writers take turns at the numbers.
-async fn rate<F: Future<Output = ()> + Send + 'static>(write: impl Fn(usize) -> F + Clone + Send + 'static) -> f64 {
+/// Runs `WRITES` writes on `WRITERS` concurrent tasks and returns the writes per second.
+async fn measure_rate<F: Future<Output = ()> + Send + 'static>(write: impl Fn(usize) -> F + Clone + Send + 'static) -> f64 {
     let next = Arc::new(AtomicUsize::new(0));
-    let begun = Instant::now();
+    let start = Instant::now();
     let writers: Vec<_> = (0..WRITERS)
         .map(|_| {
             let (next, write) = (Arc::clone(&next), write.clone());
@@ -173,5 +173,5 @@ async fn rate<F: Future<Output = ()> + Send + 'static>(write: impl Fn(usize) -> 
     for writer in writers {
         writer.await.unwrap();
     }
-    WRITES as f64 / begun.elapsed().as_secs_f64()
+    WRITES as f64 / start.elapsed().as_secs_f64()
 }

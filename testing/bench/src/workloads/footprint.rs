@@ -1,6 +1,5 @@
-//! What a server holds when it has nothing to do: before any work, and after many finished Jobs were deleted.
-//!
-//! In: a fleet that has just started. Out: resident memory, processor time, the store's size. Never: a figure while a Job or a Pod is left.
+//! Measures idle memory, CPU usage and store size, both on a new server and after many finished
+//! Jobs and their Pods have been deleted.
 
 use std::time::Duration;
 
@@ -15,86 +14,87 @@ use tokio::time::{Instant, sleep};
 use super::jobs;
 use crate::{
     cli::JobsOptions,
-    cluster::Fleet,
-    report::Figure,
+    cluster::BenchCluster,
+    report::Measurement,
     usage::{own_cpu_time, own_memory_mib},
 };
 
-/// After so long without work a server counts as idle.
-const REST: Duration = Duration::from_secs(60);
-/// From the end of a new server's first rest until that of its third, by when it has renewed its watches and done all else that it does now
-/// and then. The code for that is in memory from then on, Jobs or none: 1 or 2 MiB.
-const SETTLING: Duration = Duration::from_secs(120);
-/// One after the other. In the first a server frees what the Jobs took, and in the third their history; in the others it has nothing to do.
-const PAUSES: [(Duration, &str); 4] = [
-    (REST, "a minute later"),
-    (REST, "two minutes later"),
-    (HISTORY_AGE.saturating_sub(REST), "when their history is forgotten"),
-    (REST, "a minute after that"),
+/// The length of one idle measurement.
+const IDLE_WINDOW: Duration = Duration::from_secs(60);
+/// Additional time for a new server to renew its watches and run its other periodic tasks. That
+/// pages in 1 or 2 MiB of code, regardless of any Jobs.
+const WARMUP: Duration = Duration::from_secs(120);
+/// Consecutive measurement windows. The server frees the Jobs' memory in the first and their
+/// history in the third, and is idle in the others.
+const PHASES: [(Duration, &str); 4] = [
+    (IDLE_WINDOW, "a minute later"),
+    (IDLE_WINDOW, "two minutes later"),
+    (HISTORY_AGE.saturating_sub(IDLE_WINDOW), "after history expiry"),
+    (IDLE_WINDOW, "a minute after history expiry"),
 ];
-/// Jobs that one request deletes.
-const DELETED_AT_ONCE: u32 = 2000;
+/// The number of Jobs deleted per request.
+const DELETE_BATCH_SIZE: u32 = 2000;
 
-pub async fn run(fleet: &Fleet, options: &JobsOptions) -> anyhow::Result<Vec<Figure>> {
-    let what = format!("{} finished Jobs deleted", options.jobs);
-    let before = Idle::after(REST).await;
-    let settled = Idle::after(SETTLING).await;
-    let mut figures = jobs::many(fleet, options).await?;
-    let begun = Instant::now();
-    delete_all(fleet.client().await?).await?;
-    figures.push(Figure::new(format!("{what}: until their Pods are gone"), begun.elapsed().as_secs_f64(), "s"));
-    figures.extend(before.figures(&what, "before them, server and simulated nodes"));
-    figures.extend(settled.figures(&what, "before them, three minutes old"));
-    for (pause, when) in PAUSES {
-        let after = Idle::after(pause).await;
-        figures.extend(after.figures(&what, when));
-        for (idle, then) in [(&before, "before them"), (&settled, "before them, three minutes old")] {
-            figures.push(Figure::new(format!("{what}: RSS {when} / {then}"), after.memory / idle.memory, "x"));
-            figures.push(Figure::new(format!("{what}: processor {when} / {then}"), after.processor / idle.processor, "x"));
+pub async fn run(cluster: &BenchCluster, options: &JobsOptions) -> anyhow::Result<Vec<Measurement>> {
+    let label = format!("{} finished Jobs deleted", options.jobs);
+    let before = IdleUsage::measure(IDLE_WINDOW).await;
+    let settled = IdleUsage::measure(WARMUP).await;
+    let mut measurements = jobs::run_many_jobs(cluster, options).await?;
+    let start = Instant::now();
+    delete_all(cluster.client().await?).await?;
+    measurements.push(Measurement::new(format!("{label}: until their Pods are gone"), start.elapsed().as_secs_f64(), "s"));
+    measurements.extend(before.measurements(&label, "before the Jobs, server and simulated nodes"));
+    measurements.extend(settled.measurements(&label, "before the Jobs, warmed up"));
+    for (pause, phase) in PHASES {
+        let after = IdleUsage::measure(pause).await;
+        measurements.extend(after.measurements(&label, phase));
+        for (idle, baseline) in [(&before, "before the Jobs"), (&settled, "before the Jobs, warmed up")] {
+            measurements.push(Measurement::new(format!("{label}: RSS {phase} / {baseline}"), after.memory / idle.memory, "x"));
+            measurements.push(Measurement::new(format!("{label}: CPU {phase} / {baseline}"), after.cpu_percent / idle.cpu_percent, "x"));
         }
-        figures.extend(fleet.store_mebibytes().map(|size| Figure::new(format!("{what}: the store's file {when}"), size, "MiB")));
+        measurements.extend(cluster.store_mebibytes().map(|size| Measurement::new(format!("{label}: database size {phase}"), size, "MiB")));
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
-/// This process after a time without requests.
-struct Idle {
-    /// Percent of one core in that time.
-    processor: f64,
-    /// MiB.
+/// This process's resource usage over an idle window.
+struct IdleUsage {
+    /// Percent of one core.
+    cpu_percent: f64,
+    /// RSS in MiB.
     memory: f64,
-    /// The kernel maps more of the program's code on one day than on another.
+    /// In MiB. More stable than RSS, which depends on how much code the kernel has mapped.
     anonymous_memory: f64,
 }
 
-impl Idle {
-    async fn after(pause: Duration) -> Self {
+impl IdleUsage {
+    async fn measure(pause: Duration) -> Self {
         let before = own_cpu_time();
         sleep(pause).await;
-        let processor = own_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
-        Idle { processor, memory: own_memory_mib("VmRSS"), anonymous_memory: own_memory_mib("RssAnon") }
+        let cpu_percent = own_cpu_time().saturating_sub(before).div_duration_f64(pause) * 100.0;
+        IdleUsage { cpu_percent, memory: own_memory_mib("VmRSS"), anonymous_memory: own_memory_mib("RssAnon") }
     }
 
-    fn figures(&self, what: &str, when: &str) -> [Figure; 3] {
+    fn measurements(&self, label: &str, phase: &str) -> [Measurement; 3] {
         [
-            Figure::new(format!("{what}: RSS {when}"), self.memory, "MiB"),
-            Figure::new(format!("{what}: anonymous memory {when}"), self.anonymous_memory, "MiB"),
-            Figure::new(format!("{what}: processor, up to the figures {when}"), self.processor, "% of a core"),
+            Measurement::new(format!("{label}: RSS {phase}"), self.memory, "MiB"),
+            Measurement::new(format!("{label}: anonymous memory {phase}"), self.anonymous_memory, "MiB"),
+            Measurement::new(format!("{label}: CPU {phase}"), self.cpu_percent, "% of a core"),
         ]
     }
 }
 
 async fn delete_all(client: kube::Client) -> anyhow::Result<()> {
     let (jobs, pods) = (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client));
-    let (one, some) = (ListParams::default().limit(1), ListParams::default().limit(DELETED_AT_ONCE));
-    while !jobs.list_metadata(&one).await?.items.is_empty() {
-        // kube leaves the limit out of a deletion.
-        let mut request = kube::core::Request::new(jobs.resource_url()).list(&some)?;
+    let (probe, batch) = (ListParams::default().limit(1), ListParams::default().limit(DELETE_BATCH_SIZE));
+    while !jobs.list_metadata(&probe).await?.items.is_empty() {
+        // kube omits `limit` from delete requests.
+        let mut request = kube::core::Request::new(jobs.resource_url()).list(&batch)?;
         *request.method_mut() = http::Method::DELETE;
         *request.body_mut() = serde_json::to_vec(&DeleteParams::background())?;
         jobs.clone().into_client().request_text(request).await?;
     }
-    while !pods.list_metadata(&one).await?.items.is_empty() {
+    while !pods.list_metadata(&probe).await?.items.is_empty() {
         sleep(Duration::from_millis(100)).await;
     }
     Ok(())

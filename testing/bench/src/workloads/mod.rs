@@ -15,13 +15,17 @@ use tokio::sync::watch;
 
 use crate::{
     cli::{BenchOptions, Workload},
-    cluster::Fleet,
-    report::{Figure, Report},
+    cluster::BenchCluster,
+    report::{Measurement, Report},
 };
 
 /// Runs `workload` for the requested number of rounds and reports the results.
+///
+/// # Errors
+///
+/// Fails if a round fails or is interrupted, or if the results cannot be written.
 pub async fn run(workload: &Workload, options: &BenchOptions) -> anyhow::Result<()> {
-    // One for all rounds: a signal between two of them would be lost.
+    // Share one flag between rounds, so that a signal between them is not lost.
     let interrupted = signals::shutdown()?;
     let mut report = Report::default();
     for _ in 0..options.rounds.max(1) {
@@ -34,8 +38,8 @@ pub async fn run(workload: &Workload, options: &BenchOptions) -> anyhow::Result<
     }
 }
 
-/// Also one that is interrupted leaves nothing: a store can have some GiB by then.
-async fn run_round(workload: &Workload, options: &BenchOptions, interrupted: watch::Receiver<bool>) -> anyhow::Result<Vec<Figure>> {
+/// Runs one round and cleans up even if interrupted, because the store can reach several GiB.
+async fn run_round(workload: &Workload, options: &BenchOptions, interrupted: watch::Receiver<bool>) -> anyhow::Result<Vec<Measurement>> {
     let work_dir = options.work_dir.as_deref();
     let (servers, cluster, nodes) = match workload {
         Workload::Job(job) => (&job.servers, job.cluster.kubeconfig.as_deref(), job.nodes.nodes),
@@ -43,33 +47,33 @@ async fn run_round(workload: &Workload, options: &BenchOptions, interrupted: wat
         Workload::Footprint(jobs) => (&jobs.servers, None, jobs.nodes.nodes),
         Workload::Writes(writes) => (&writes.servers, writes.cluster.kubeconfig.as_deref(), 0),
         Workload::Overload(overload) => (&overload.servers, None, overload.nodes.nodes),
-        Workload::Watches(watches) => return until(interrupted, watches::run(watches, work_dir)).await,
+        Workload::Watches(watches) => return run_until_interrupted(interrupted, watches::run(watches, work_dir)).await,
         Workload::Containers(containers) => return containers::run(containers, work_dir, interrupted).await,
     };
     if cluster.is_some() && options.rounds > 1 {
-        bail!("--rounds: each round needs a new cluster, so with --kubeconfig there is only one");
+        bail!("--rounds cannot be used with --kubeconfig, because each round needs a new cluster");
     }
-    let fleet = Fleet::start(work_dir, servers, cluster, nodes).await?;
-    let figures = until(interrupted, measure(&fleet, workload)).await;
-    fleet.stop().await?;
-    figures
+    let bench_cluster = BenchCluster::start(work_dir, servers, cluster, nodes).await?;
+    let measurements = run_until_interrupted(interrupted, measure(&bench_cluster, workload)).await;
+    bench_cluster.stop().await?;
+    measurements
 }
 
-async fn measure(fleet: &Fleet, workload: &Workload) -> anyhow::Result<Vec<Figure>> {
+async fn measure(bench_cluster: &BenchCluster, workload: &Workload) -> anyhow::Result<Vec<Measurement>> {
     match workload {
-        Workload::Job(job) => jobs::one(fleet, job).await,
-        Workload::Jobs { jobs, .. } => jobs::many(fleet, jobs).await,
-        Workload::Footprint(jobs) => footprint::run(fleet, jobs).await,
-        Workload::Writes(writes) => writes::run(fleet, writes).await,
-        Workload::Overload(overload) => overload::run(fleet, overload).await,
+        Workload::Job(job) => jobs::run_indexed_job(bench_cluster, job).await,
+        Workload::Jobs { jobs, .. } => jobs::run_many_jobs(bench_cluster, jobs).await,
+        Workload::Footprint(jobs) => footprint::run(bench_cluster, jobs).await,
+        Workload::Writes(writes) => writes::run(bench_cluster, writes).await,
+        Workload::Overload(overload) => overload::run(bench_cluster, overload).await,
         Workload::Watches(_) | Workload::Containers(_) => Ok(Vec::new()),
     }
 }
 
-async fn until<T>(mut interrupted: watch::Receiver<bool>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+async fn run_until_interrupted<T>(mut interrupted: watch::Receiver<bool>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::select! {
         biased;
         _ = interrupted.wait_for(|interrupted| *interrupted) => bail!("interrupted"),
-        done = work => done,
+        result = work => result,
     }
 }

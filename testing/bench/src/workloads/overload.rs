@@ -1,8 +1,8 @@
-//! Clients that create, read or watch as fast as they can, and what others notice of it.
+//! Floods the server with requests and measures the effect on a bystander client.
 //!
-//! In: a fleet with nodes. Out: how long one request and one Job of somebody else take meanwhile, how many requests got through and how
-//! many were put off, memory, heartbeats. Never: a figure of a run in which a node was lost or an acknowledged object is missing: that is
-//! an error.
+//! Reports the bystander's read and Job latency, the flood's throughput and rejections, memory
+//! usage and heartbeat age. The run fails if a node becomes unready or an acknowledged object is
+//! missing.
 
 use std::{collections::BTreeMap, fmt::Debug, time::Duration};
 
@@ -32,63 +32,63 @@ use tower::ServiceBuilder;
 use super::jobs::{job, wait_complete};
 use crate::{
     cli::OverloadOptions,
-    cluster::Fleet,
-    report::{Figure, quantile},
+    cluster::BenchCluster,
+    report::{Measurement, quantile},
     usage::own_memory_mib,
 };
 
-/// Of what the clients create; somebody else works in another one.
+/// The namespace of the flood. The bystander uses a different one.
 const NAMESPACE: &str = "flood";
 /// Bytes of each ConfigMap's data.
 const BYTES: usize = 1024;
-/// ConfigMaps of a large list.
-const LISTED: usize = 10_000;
-/// Of these, how many are created at the same time.
-const PREPARED_AT_ONCE: usize = 32;
-/// Between two reads of somebody else.
+/// The number of ConfigMaps in a large list.
+const LIST_SIZE: usize = 10_000;
+/// The number of concurrent creates while populating that list.
+const SETUP_CONCURRENCY: usize = 32;
+/// The interval between the bystander's reads.
 const READ_INTERVAL: Duration = Duration::from_millis(20);
-/// Of a large Job.
+/// The number of environment variables in a large Job.
 const VARIABLES: usize = 10_000;
-/// Of a large Pod.
+/// The number of volumes in a large Pod.
 const VOLUMES: usize = 1000;
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum Flood {
-    /// New ConfigMaps.
+    /// Create ConfigMaps.
     ConfigMaps,
-    /// New Jobs of one Pod, which make work for controllers and nodes.
+    /// Create single-Pod Jobs, which also load the controllers and nodes.
     Jobs,
-    /// The same, suspended, each with 10,000 variables.
+    /// Create suspended Jobs with 10,000 environment variables each.
     LargeJobs,
-    /// All of 10,000 ConfigMaps, without pages.
+    /// List 10,000 ConfigMaps without pagination.
     Lists,
-    /// The same, and nobody reads the answers.
+    /// List 10,000 ConfigMaps without reading the responses.
     UnreadLists,
-    /// One small object, again and again.
+    /// Get one small object repeatedly.
     Reads,
-    /// Watches of all Jobs, with a selector.
+    /// Watch all Jobs with a label selector.
     Watches,
-    /// New Jobs of 500 Pods that no node takes, each with 1,000 volumes.
+    /// Create Jobs of 500 unschedulable Pods with 1,000 volumes each.
     LargePods,
 }
 
-/// What became of the requests of one client, or of all.
+/// The outcomes of a flooding client's requests.
 #[derive(Default)]
-struct Answers {
-    done: usize,
-    /// Told to come back later.
-    put_off: usize,
+struct ResponseCounts {
+    succeeded: usize,
+    /// Requests rejected with 429.
+    throttled: usize,
 }
 
-impl Answers {
-    fn count<T>(&mut self, answer: kube::Result<T>) -> kube::Result<()> {
-        match answer {
-            Ok(_) => self.done += 1,
-            // One that does not say when to come back is a fault.
+impl ResponseCounts {
+    fn record<T>(&mut self, response: kube::Result<T>) -> kube::Result<()> {
+        match response {
+            Ok(_) => self.succeeded += 1,
+            // A 429 without a retry delay counts as an error.
             Err(kube::Error::Api(status))
-                if status.code == 429 && status.details.as_ref().is_some_and(|told| told.retry_after_seconds > 0) =>
+                if status.code == 429 && status.details.as_ref().is_some_and(|details| details.retry_after_seconds > 0) =>
             {
-                self.put_off += 1;
+                self.throttled += 1;
             }
             Err(error) => return Err(error),
         }
@@ -96,85 +96,85 @@ impl Answers {
     }
 }
 
-pub async fn run(fleet: &Fleet, options: &OverloadOptions) -> anyhow::Result<Vec<Figure>> {
-    let own = client_of(fleet, "somebody-else", options.http2).await?;
-    prepare(own.clone(), options.flood).await?;
+pub async fn run(bench_cluster: &BenchCluster, options: &OverloadOptions) -> anyhow::Result<Vec<Measurement>> {
+    let bystander = build_client(bench_cluster, "bystander", options.http2).await?;
+    prepare(bystander.clone(), options.flood).await?;
     let before = own_memory_mib("VmRSS");
-    let end = Instant::now() + Duration::from_secs(options.seconds.into());
+    let deadline = Instant::now() + Duration::from_secs(options.seconds.into());
     let mut flood = JoinSet::new();
     for number in 0..options.clients {
-        let client = client_of(fleet, "flood", options.http2).await?;
+        let client = build_client(bench_cluster, "flood", options.http2).await?;
         for stream in 0..options.requests {
             let (client, name) = (client.clone(), format!("flood-{number}-{stream}"));
             match options.flood {
-                Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, end)),
-                Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, end)),
-                Flood::LargeJobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), large_job()?, name, end)),
-                Flood::Lists => flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), end)),
-                Flood::UnreadLists => flood.spawn(list_without_reading(client, end)),
-                Flood::Reads => flood.spawn(read(client, format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)), end)),
-                Flood::Watches => flood.spawn(watch(client, end)),
-                Flood::LargePods => flood.spawn(create(Api::namespaced(client, NAMESPACE), job_of_large_pods()?, name, end)),
+                Flood::ConfigMaps => flood.spawn(create(Api::namespaced(client, NAMESPACE), config_map(""), name, deadline)),
+                Flood::Jobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), job("", 1, 1, "NonIndexed")?, name, deadline)),
+                Flood::LargeJobs => flood.spawn(create(Api::namespaced(client, NAMESPACE), large_job()?, name, deadline)),
+                Flood::Lists => flood.spawn(read(client, ConfigMap::url_path(&(), Some(NAMESPACE)), deadline)),
+                Flood::UnreadLists => flood.spawn(list_without_reading(client, deadline)),
+                Flood::Reads => flood.spawn(read(client, format!("{}/{NAMESPACE}", Namespace::url_path(&(), None)), deadline)),
+                Flood::Watches => flood.spawn(watch(client, deadline)),
+                Flood::LargePods => flood.spawn(create(Api::namespaced(client, NAMESPACE), job_of_large_pods()?, name, deadline)),
             };
         }
     }
-    let (looked, worked, silence) = tokio::join!(
-        look(Api::all(own.clone()), end),
-        work(Api::default_namespaced(own.clone()), end),
-        longest_silence(Api::namespaced(own.clone(), "kube-node-lease"), end)
+    let (read_latencies, job_latencies, heartbeat_age) = tokio::join!(
+        measure_reads(Api::all(bystander.clone()), deadline),
+        measure_jobs(Api::default_namespaced(bystander.clone()), deadline),
+        max_heartbeat_age(Api::namespaced(bystander.clone(), "kube-node-lease"), deadline)
     );
-    let (mut done, mut put_off) = (0, 0);
+    let (mut succeeded, mut throttled) = (0, 0);
     while let Some(task) = flood.join_next().await {
-        let answers = task.context("a client")??;
-        (done, put_off) = (done + answers.done, put_off + answers.put_off);
+        let counts = task.context("a client task panicked")??;
+        (succeeded, throttled) = (succeeded + counts.succeeded, throttled + counts.throttled);
     }
     let peak = own_memory_mib("VmHWM");
     let anonymous = own_memory_mib("RssAnon");
-    let (there, asked) = match options.flood {
-        Flood::ConfigMaps => (created(Api::<ConfigMap>::namespaced(own, NAMESPACE)).await?, "new ConfigMaps"),
-        Flood::Jobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "new Jobs"),
-        Flood::LargeJobs => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "large Jobs"),
-        Flood::Lists => (done, "large lists"),
-        Flood::UnreadLists => (done, "large lists that they do not read"),
-        Flood::Reads => (done, "small objects"),
-        Flood::Watches => (done, "watches"),
-        Flood::LargePods => (created(Api::<Job>::namespaced(own, NAMESPACE)).await?, "Jobs of 500 large Pods"),
+    let (stored, kind) = match options.flood {
+        Flood::ConfigMaps => (count_created(Api::<ConfigMap>::namespaced(bystander, NAMESPACE)).await?, "new ConfigMaps"),
+        Flood::Jobs => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "new Jobs"),
+        Flood::LargeJobs => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "large Jobs"),
+        Flood::Lists => (succeeded, "large lists"),
+        Flood::UnreadLists => (succeeded, "unread large lists"),
+        Flood::Reads => (succeeded, "small objects"),
+        Flood::Watches => (succeeded, "watches"),
+        Flood::LargePods => (count_created(Api::<Job>::namespaced(bystander, NAMESPACE)).await?, "Jobs of 500 large Pods"),
     };
-    ensure!(there >= done, "{done} objects were acknowledged, {there} are there");
+    ensure!(stored >= succeeded, "{succeeded} objects were acknowledged, but only {stored} exist");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
-    let (how, limit) = (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
-    let what = format!("{clients} clients ask for {requests} {asked} each at once{how}, {seconds} s, store of {limit} MiB");
-    let (mut looked, mut worked) = (looked?, worked?);
+    let (protocol, limit) = (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
+    let label = format!("{clients} clients x {requests} concurrent requests for {kind}{protocol}, {seconds} s, {limit} MiB store");
+    let (mut read_latencies, mut job_latencies) = (read_latencies?, job_latencies?);
     Ok(vec![
-        Figure::new(format!("{what}: requests carried out"), done as f64 / f64::from(options.seconds), "1/s"),
-        Figure::new(format!("{what}: answered with 429"), put_off as f64, ""),
-        Figure::new(format!("{what}: somebody else's read, median"), quantile(&mut looked, 0.5), "ms"),
-        Figure::new(format!("{what}: somebody else's read, 99th of a hundred"), quantile(&mut looked, 0.99), "ms"),
-        Figure::new(format!("{what}: somebody else's Job, median"), quantile(&mut worked, 0.5), "ms"),
-        Figure::new(format!("{what}: oldest heartbeat of a node (one is due every 10 s)"), silence?, "s"),
-        Figure::new(format!("{what}: peak RSS growth"), peak - before, "MiB"),
-        Figure::new(format!("{what}: anonymous memory at the end"), anonymous, "MiB"),
+        Measurement::new(format!("{label}: successful requests"), succeeded as f64 / f64::from(options.seconds), "1/s"),
+        Measurement::new(format!("{label}: rejected with 429"), throttled as f64, ""),
+        Measurement::new(format!("{label}: bystander read, median"), quantile(&mut read_latencies, 0.5), "ms"),
+        Measurement::new(format!("{label}: bystander read, p99"), quantile(&mut read_latencies, 0.99), "ms"),
+        Measurement::new(format!("{label}: bystander Job, median"), quantile(&mut job_latencies, 0.5), "ms"),
+        Measurement::new(format!("{label}: maximum node heartbeat age (interval 10 s)"), heartbeat_age?, "s"),
+        Measurement::new(format!("{label}: peak RSS growth"), peak - before, "MiB"),
+        Measurement::new(format!("{label}: anonymous memory at the end"), anonymous, "MiB"),
     ])
 }
 
-/// All are the same user, as where one kubeconfig is handed around.
-async fn client_of(fleet: &Fleet, program: &'static str, http2: bool) -> anyhow::Result<kube::Client> {
-    let mut cluster = fleet.cluster().await?;
-    cluster.headers.push((USER_AGENT, HeaderValue::from_static(program)));
-    // The library would ask again after a 429 by itself, and none would be counted.
-    cluster.default_retry = false;
+/// Builds a client. All clients authenticate as the same user, as with a shared kubeconfig.
+async fn build_client(bench_cluster: &BenchCluster, user_agent: &'static str, http2: bool) -> anyhow::Result<kube::Client> {
+    let mut config = bench_cluster.next_config().await?;
+    config.headers.push((USER_AGENT, HeaderValue::from_static(user_agent)));
+    // kube would retry a 429 itself, so it would not be counted.
+    config.default_retry = false;
     if !http2 {
-        return Ok(kube::Client::try_from(cluster)?);
+        return Ok(kube::Client::try_from(config)?);
     }
-    // The library speaks only HTTP/1.1 by itself.
-    let mut tls = cluster.rustls_client_config()?;
+    // kube's default client supports only HTTP/1.1.
+    let mut tls = config.rustls_client_config()?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     let connection = Client::builder(TokioExecutor::new()).http2_only(true).build(HttpsConnector::from((tcp, tls)));
-    let service = ServiceBuilder::new().layer(cluster.base_uri_layer()).layer(cluster.extra_headers_layer()?).service(connection);
-    Ok(kube::Client::new(service, cluster.default_namespace))
+    let service = ServiceBuilder::new().layer(config.base_uri_layer()).layer(config.extra_headers_layer()?).service(connection);
+    Ok(kube::Client::new(service, config.default_namespace))
 }
 
 fn config_map(name: &str) -> ConfigMap {
@@ -185,7 +185,7 @@ fn config_map(name: &str) -> ConfigMap {
 
 fn large_job() -> anyhow::Result<Job> {
     let mut large = job("", 1, 1, "NonIndexed")?;
-    let spec = large.spec.as_mut().context("a Job without a spec")?;
+    let spec = large.spec.as_mut().context("the Job has no spec")?;
     spec.suspend = Some(true);
     for container in spec.template.spec.iter_mut().flat_map(|pod| &mut pod.containers) {
         container.env = Some((0..VARIABLES).map(|number| EnvVar { name: format!("V{number}"), ..EnvVar::default() }).collect());
@@ -195,103 +195,106 @@ fn large_job() -> anyhow::Result<Job> {
 
 fn job_of_large_pods() -> anyhow::Result<Job> {
     let mut large = job("", 500, 500, "NonIndexed")?;
-    let pod = large.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).context("a Job without a template")?;
+    let pod = large.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()).context("the Job has no Pod template")?;
     pod.node_selector = Some(BTreeMap::from([("nowhere".to_owned(), String::new())]));
     pod.volumes = Some((0..VOLUMES).map(|number| Volume { name: format!("v{number}"), ..Volume::default() }).collect());
     Ok(large)
 }
 
-/// The namespace, and what is to be listed in it.
+/// Creates the namespace and, for list floods, the objects to list.
 async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
-    let (mut namespace, new) = (Namespace::default(), PostParams::default());
+    let (mut namespace, params) = (Namespace::default(), PostParams::default());
     namespace.metadata.name = Some(NAMESPACE.to_owned());
-    Api::all(client.clone()).create(&new, &namespace).await?;
+    Api::all(client.clone()).create(&params, &namespace).await?;
     let maps = Api::namespaced(client, NAMESPACE);
-    let listed = if matches!(flood, Flood::Lists | Flood::UnreadLists) { LISTED } else { 0 };
-    let add = async |number| maps.create(&new, &config_map(&format!("listed-{number}"))).await.map(drop);
-    stream::iter(0..listed).map(Ok).try_for_each_concurrent(PREPARED_AT_ONCE, add).await
+    let listed = if matches!(flood, Flood::Lists | Flood::UnreadLists) { LIST_SIZE } else { 0 };
+    let add = async |number| maps.create(&params, &config_map(&format!("listed-{number}"))).await.map(drop);
+    stream::iter(0..listed).map(Ok).try_for_each_concurrent(SETUP_CONCURRENCY, add).await
 }
 
-async fn create<K>(objects: Api<K>, mut object: K, name: String, end: Instant) -> anyhow::Result<Answers>
+async fn create<K>(objects: Api<K>, mut object: K, name: String, deadline: Instant) -> anyhow::Result<ResponseCounts>
 where
     K: Resource + Clone + Debug + Serialize + DeserializeOwned,
 {
-    let mut answers = Answers::default();
-    while Instant::now() < end {
-        object.meta_mut().name = Some(format!("{name}-{}", answers.done));
-        answers.count(objects.create(&PostParams::default(), &object).await)?;
+    let mut counts = ResponseCounts::default();
+    while Instant::now() < deadline {
+        object.meta_mut().name = Some(format!("{name}-{}", counts.succeeded));
+        counts.record(objects.create(&PostParams::default(), &object).await)?;
     }
-    Ok(answers)
+    Ok(counts)
 }
 
-/// How many of the clients' objects are there.
-async fn created<K: Resource + Clone + Debug + DeserializeOwned>(objects: Api<K>) -> kube::Result<usize> {
+/// Counts the stored objects that the flood created.
+async fn count_created<K: Resource + Clone + Debug + DeserializeOwned>(objects: Api<K>) -> kube::Result<usize> {
     let all = objects.list_metadata(&ListParams::default()).await?;
     Ok(all.items.iter().filter_map(|object| object.metadata.name.as_deref()).filter(|name| name.starts_with("flood-")).count())
 }
 
-/// Throws the answers away as they come: the memory that is measured is the server's.
-async fn read(client: kube::Client, path: String, end: Instant) -> anyhow::Result<Answers> {
-    let mut answers = Answers::default();
-    while Instant::now() < end {
+/// Reads `path` repeatedly, discarding the bodies so that they do not inflate the memory
+/// measurement.
+async fn read(client: kube::Client, path: String, deadline: Instant) -> anyhow::Result<ResponseCounts> {
+    let mut counts = ResponseCounts::default();
+    while Instant::now() < deadline {
         let request = http::Request::get(&path).body(Vec::new())?;
         match client.request_stream(request).await {
-            Ok(answer) => {
-                futures::io::copy_buf(answer, &mut futures::io::sink()).await?;
-                // Those that waited are still answered after the end.
-                answers.done += usize::from(Instant::now() < end);
+            Ok(response) => {
+                futures::io::copy_buf(response, &mut futures::io::sink()).await?;
+                // Do not count queued requests that complete after the deadline.
+                counts.succeeded += usize::from(Instant::now() < deadline);
             }
-            refused => answers.count(refused)?,
+            error => counts.record(error)?,
         }
     }
-    Ok(answers)
+    Ok(counts)
 }
 
-async fn list_without_reading(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
-    let (mut answers, mut unread) = (Answers::default(), Vec::new());
+async fn list_without_reading(client: kube::Client, deadline: Instant) -> anyhow::Result<ResponseCounts> {
+    let (mut counts, mut unread) = (ResponseCounts::default(), Vec::new());
     loop {
         let request = http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;
-        match tokio::time::timeout_at(end, client.request_stream(request)).await {
-            Err(_) => return Ok(answers),
-            // The server has ended a connection that also had such an answer.
+        match tokio::time::timeout_at(deadline, client.request_stream(request)).await {
+            Err(_) => return Ok(counts),
+            // The server closed the connection because of another unread response.
             Ok(Err(kube::Error::Service(_) | kube::Error::HyperError(_))) => {}
-            Ok(answer) => answers.count(answer.map(|answer| unread.push(answer)))?,
+            Ok(response) => counts.record(response.map(|response| unread.push(response)))?,
         }
     }
 }
 
-/// One watch until the end, which is asked for again while it is refused.
-async fn watch(client: kube::Client, end: Instant) -> anyhow::Result<Answers> {
-    let mut answers = Answers::default();
+/// Keeps one watch open until the deadline, retrying when throttled.
+async fn watch(client: kube::Client, deadline: Instant) -> anyhow::Result<ResponseCounts> {
+    let mut counts = ResponseCounts::default();
     let path = format!("{}?watch=1&labelSelector=never", Job::url_path(&(), None));
     let watching = async {
         loop {
             match client.request_stream(http::Request::get(&path).body(Vec::new())?).await {
                 Ok(events) => {
-                    answers.done += 1;
+                    counts.succeeded += 1;
                     futures::io::copy_buf(events, &mut futures::io::sink()).await?;
                 }
-                refused => answers.count(refused)?,
+                error => counts.record(error)?,
             }
         }
     };
-    let ended: Result<anyhow::Result<()>, _> = tokio::time::timeout_at(end, watching).await;
-    ended.unwrap_or(Ok(())).map(|()| answers)
+    let result: Result<anyhow::Result<()>, _> = tokio::time::timeout_at(deadline, watching).await;
+    result.unwrap_or(Ok(())).map(|()| counts)
 }
 
-/// Reads the nodes again and again; all of them have to stay ready. A slow read also counts for those that were due meanwhile, or a
-/// quiet end (when a limit refuses the flood) would have nearly all of them.
-async fn look(nodes: Api<Node>, end: Instant) -> anyhow::Result<Vec<f64>> {
+/// Lists the nodes repeatedly, checks that they stay ready, and returns the latencies.
+///
+/// To avoid coordinated omission, a slow read is also counted for the reads that were due
+/// meanwhile. Otherwise the quiet period after a limit stops the flood would dominate.
+async fn measure_reads(nodes: Api<Node>, deadline: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
-    while Instant::now() < end {
-        let begun = Instant::now();
+    while Instant::now() < deadline {
+        let start = Instant::now();
         let all = nodes.list(&ListParams::default()).await?;
-        let took = begun.elapsed();
-        times.extend(std::iter::repeat_n(took.as_secs_f64() * 1000.0, 1 + took.div_duration_f64(READ_INTERVAL) as usize));
+        let elapsed = start.elapsed();
+        times.extend(std::iter::repeat_n(elapsed.as_secs_f64() * 1000.0, 1 + elapsed.div_duration_f64(READ_INTERVAL) as usize));
         for node in all.items {
             let conditions = node.status.and_then(|status| status.conditions).unwrap_or_default();
             if conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status != "True") {
-                bail!("node {} was lost", node.metadata.name.unwrap_or_default());
+                bail!("node {} is no longer ready", node.metadata.name.unwrap_or_default());
             }
         }
         tokio::time::sleep(READ_INTERVAL).await;
@@ -299,30 +302,30 @@ async fn look(nodes: Api<Node>, end: Instant) -> anyhow::Result<Vec<f64>> {
     Ok(times)
 }
 
-/// The greatest age of a node's Lease, in seconds and to one second.
-async fn longest_silence(leases: Api<Lease>, end: Instant) -> anyhow::Result<f64> {
+/// Returns the maximum age of any node Lease in seconds, sampled once per second.
+async fn max_heartbeat_age(leases: Api<Lease>, deadline: Instant) -> anyhow::Result<f64> {
     let mut longest = 0.0_f64;
-    while Instant::now() < end {
-        let asked = SystemClock.now();
+    while Instant::now() < deadline {
+        let now = SystemClock.now();
         let renewals = leases.list(&ListParams::default()).await?.into_iter().filter_map(|lease| lease.spec?.renew_time);
-        longest = renewals.map(|renewed| asked.duration_since(renewed.0).as_secs_f64()).fold(longest, f64::max);
+        longest = renewals.map(|renewed| now.duration_since(renewed.0).as_secs_f64()).fold(longest, f64::max);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Ok(longest)
 }
 
-/// One Job of one Pod after the other, each to its end.
-async fn work(jobs: Api<Job>, end: Instant) -> anyhow::Result<Vec<f64>> {
+/// Runs single-Pod Jobs sequentially and returns their latencies.
+async fn measure_jobs(jobs: Api<Job>, deadline: Instant) -> anyhow::Result<Vec<f64>> {
     let mut times = Vec::new();
-    while Instant::now() < end {
-        let begun = Instant::now();
+    while Instant::now() < deadline {
+        let start = Instant::now();
         let created = match jobs.create(&PostParams::default(), &job(&format!("other-{}", times.len()), 1, 1, "NonIndexed")?).await {
-            // Under a low limit these Jobs themselves soon count among what has filled the store.
+            // With a low limit, the bystander's own Jobs soon count as filling the store.
             Err(kube::Error::Api(status)) if status.code == 429 && status.message.ends_with("-limit") => break,
             created => created?,
         };
         wait_complete(&jobs, created).await?;
-        times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        times.push(start.elapsed().as_secs_f64() * 1000.0);
     }
     Ok(times)
 }

@@ -1,7 +1,6 @@
-//! Many watches of Pods while Pods change.
+//! Measures memory per watch, event throughput and delivery lag with many Pod watches.
 //!
-//! In: how many of each. Out: memory per watch, events per second, and how long the last event takes to reach everybody. Never: a figure of
-//! a run in which a watch missed an event, saw one twice or out of order: that is an error.
+//! The run fails if any watch misses, repeats or reorders an event.
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
@@ -21,23 +20,23 @@ use tokio::{
 
 use crate::{
     cli::WatchesOptions,
-    report::Figure,
+    report::Measurement,
     server::{Server, find_binary},
 };
 
-/// Clients that change Pods.
+/// The number of clients that update Pods.
 const WRITERS: u32 = 8;
-/// Watches that connect at the same time.
-const CONNECTING: usize = 50;
-/// How long a watch may be silent before it counts as lost.
-const SILENCE: Duration = Duration::from_secs(60);
+/// The number of watches started before yielding.
+const CONNECT_BATCH_SIZE: usize = 50;
+/// How long a watch may go without an event before the run fails.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The Pod whose creation ends a watch.
-const LAST: &str = "last";
+const SENTINEL_POD: &str = "last";
 
-pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::Result<Vec<Figure>> {
-    // A connection is a file, here and in the server, which inherits the limit.
-    let (_, most) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)?;
-    nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, most, most)?;
+pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::Result<Vec<Measurement>> {
+    // Each connection needs a file descriptor here and in the server, which inherits the limit.
+    let (_, hard_limit) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)?;
+    nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?;
     let binary = options.program.clone().map_or_else(find_binary, Ok)?;
     let work_dir = work_dir.map_or_else(std::env::temp_dir, Path::to_owned);
     let directory = tempfile::TempDir::with_prefix_in("piecework-bench-", work_dir).context("failed to create the work directory")?;
@@ -47,57 +46,57 @@ pub async fn run(options: &WatchesOptions, work_dir: Option<&Path>) -> anyhow::R
     for number in 0..options.pods {
         pods.create(&PostParams::default(), &pod(&format!("pod-{number}"))?).await?;
     }
-    let begin = pods.list(&ListParams::default().limit(1)).await?.metadata.resource_version.context("a list without a version")?;
-    let without = server.memory_mib("VmRSS");
+    let start_version = pods.list(&ListParams::default().limit(1)).await?.metadata.resource_version.context("the list has no resourceVersion")?;
+    let baseline_rss = server.memory_mib("VmRSS");
     let anonymous_before = server.memory_mib("RssAnon");
     let connected = Arc::new(Barrier::new(options.watches + 1));
     let mut watches = JoinSet::new();
     for number in 0..options.watches {
-        if number % CONNECTING == 0 {
+        if number % CONNECT_BATCH_SIZE == 0 {
             tokio::task::yield_now().await;
         }
-        watches.spawn(watch(server.client().await?, begin.clone(), connected.clone()));
+        watches.spawn(watch(server.client().await?, start_version.clone(), connected.clone()));
     }
-    timeout(SILENCE * 2, connected.wait()).await.context("not all watches were answered")?;
+    timeout(EVENT_TIMEOUT * 2, connected.wait()).await.context("timed out waiting for all watches to connect")?;
     let anonymous_growth = server.memory_mib("RssAnon") - anonymous_before;
-    let idle = server.memory_mib("VmRSS");
+    let idle_rss = server.memory_mib("VmRSS");
 
-    let began = Instant::now();
+    let start = Instant::now();
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         writers.spawn(write(Api::default_namespaced(server.client().await?), options.clone(), writer));
     }
     let mut expected = BTreeSet::new();
-    while let Some(written) = writers.join_next().await {
-        expected.extend(written.context("a writer")??);
+    while let Some(versions) = writers.join_next().await {
+        expected.extend(versions.context("a writer task panicked")??);
     }
-    let wrote = began.elapsed().as_secs_f64();
-    let last = pods.create(&PostParams::default(), &pod(LAST)?).await?;
+    let write_seconds = start.elapsed().as_secs_f64();
+    let last = pods.create(&PostParams::default(), &pod(SENTINEL_POD)?).await?;
     expected.insert(last.metadata.resource_version.as_deref().unwrap_or_default().parse()?);
     let acknowledged = Instant::now();
     let expected: Vec<u64> = expected.into_iter().collect();
     while let Some(seen) = watches.join_next().await {
-        let seen = seen.context("a watch")??;
+        let seen = seen.context("a watch task panicked")??;
         if seen != expected {
             let first = seen.iter().zip(&expected).position(|(seen, expected)| seen != expected);
-            bail!("a watch saw {} events instead of {}; the first that differs is {first:?}", seen.len(), expected.len());
+            bail!("a watch received {} events, expected {}; first mismatch at index {first:?}", seen.len(), expected.len());
         }
     }
     let lag = acknowledged.elapsed();
     let events = expected.len() * options.watches;
-    let what = format!("{} watches of Pods, {} changes", options.watches, expected.len());
+    let label = format!("{} watches of Pods, {} changes", options.watches, expected.len());
     let per_watch = |mebibytes: f64| mebibytes.max(0.0) * 1024.0 / options.watches as f64;
     Ok(vec![
-        Figure::new(format!("{what}: changes"), expected.len() as f64 / wrote, "writes/s"),
-        Figure::new(
-            format!("{what}: events delivered, each once and in order"),
-            events as f64 / (began.elapsed().as_secs_f64()),
+        Measurement::new(format!("{label}: changes"), expected.len() as f64 / write_seconds, "writes/s"),
+        Measurement::new(
+            format!("{label}: events delivered, each once and in order"),
+            events as f64 / (start.elapsed().as_secs_f64()),
             "events/s",
         ),
-        Figure::new(format!("{what}: the last event, from acknowledged to seen by all"), lag.as_secs_f64() * 1000.0, "ms"),
-        Figure::new(format!("{what}: server RSS per idle watch"), per_watch(idle - without), "KiB"),
-        Figure::new(format!("{what}: server anonymous memory per idle watch"), per_watch(anonymous_growth), "KiB"),
-        Figure::new(format!("{what}: server RSS per watch at its peak"), per_watch(server.memory_mib("VmHWM") - without), "KiB"),
+        Measurement::new(format!("{label}: delivery lag of the last event"), lag.as_secs_f64() * 1000.0, "ms"),
+        Measurement::new(format!("{label}: server RSS per idle watch"), per_watch(idle_rss - baseline_rss), "KiB"),
+        Measurement::new(format!("{label}: server anonymous memory per idle watch"), per_watch(anonymous_growth), "KiB"),
+        Measurement::new(format!("{label}: server RSS per watch at its peak"), per_watch(server.memory_mib("VmHWM") - baseline_rss), "KiB"),
     ])
 }
 
@@ -106,29 +105,30 @@ fn pod(name: &str) -> anyhow::Result<Pod> {
     Ok(serde_json::from_value(json!({"metadata": {"name": name}, "spec": {"containers": [container]}}))?)
 }
 
-/// The versions of all events in the order in which they came, up to the last Pod's.
-async fn watch(client: kube::Client, begin: String, connected: Arc<Barrier>) -> anyhow::Result<Vec<u64>> {
-    let request = http::Request::get(format!("/api/v1/namespaces/default/pods?watch=true&resourceVersion={begin}")).body(Vec::new())?;
+/// Returns the resource versions of all events in order, up to the sentinel Pod.
+async fn watch(client: kube::Client, start_version: String, connected: Arc<Barrier>) -> anyhow::Result<Vec<u64>> {
+    let request = http::Request::get(format!("/api/v1/namespaces/default/pods?watch=true&resourceVersion={start_version}")).body(Vec::new())?;
     let mut lines = Box::pin(client.request_stream(request).await?).lines();
     connected.wait().await;
     let mut seen = Vec::new();
     loop {
-        let line = timeout(SILENCE, lines.try_next()).await.with_context(|| format!("a watch is silent after {} events", seen.len()))??;
+        let line = timeout(EVENT_TIMEOUT, lines.try_next()).await.with_context(|| format!("a watch timed out after {} events", seen.len()))??;
         let line = line.with_context(|| format!("a watch ended after {} events", seen.len()))?;
-        seen.push(version(&line).with_context(|| format!("not an event of a Pod: {line}"))?);
-        if line.contains(&format!("\"name\":\"{LAST}\"")) {
+        seen.push(extract_version(&line).with_context(|| format!("invalid Pod event: {line}"))?);
+        if line.contains(&format!("\"name\":\"{SENTINEL_POD}\"")) {
             return Ok(seen);
         }
     }
 }
 
-/// Found, not parsed: a thousand watches share the machine with the server that they measure.
-fn version(line: &str) -> Option<u64> {
+/// Uses a substring search instead of parsing JSON, because the watches share the CPU with the
+/// server.
+fn extract_version(line: &str) -> Option<u64> {
     let (_, rest) = line.split_once("\"resourceVersion\":\"")?;
     rest.split_once('"')?.0.parse().ok()
 }
 
-/// Changes its share of the Pods at its share of the rate. Out: the versions that were acknowledged.
+/// Performs one writer's share of the updates and returns the acknowledged resource versions.
 async fn write(pods: Api<Pod>, options: WatchesOptions, writer: u32) -> anyhow::Result<Vec<u64>> {
     let mut ticks = tokio::time::interval(Duration::from_secs_f64(f64::from(WRITERS) / f64::from(options.rate.max(1))));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -148,8 +148,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found() {
-        assert_eq!(version(r#"{"type":"MODIFIED","object":{"metadata":{"resourceVersion":"17"}}}"#), Some(17));
-        assert_eq!(version("{}"), None);
+    fn extracts_resource_version() {
+        assert_eq!(extract_version(r#"{"type":"MODIFIED","object":{"metadata":{"resourceVersion":"17"}}}"#), Some(17));
+        assert_eq!(extract_version("{}"), None);
     }
 }

@@ -1,6 +1,4 @@
-//! Durable writes through the API server.
-//!
-//! In: a fleet without nodes. Out: writes per second and latencies. Never: a write counted before it was acknowledged.
+//! Measures the throughput and latency of durable writes through the API server.
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
@@ -16,62 +14,63 @@ use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     cli::WritesOptions,
-    cluster::Fleet,
-    report::{Figure, quantile},
+    cluster::BenchCluster,
+    report::{Measurement, quantile},
 };
 
-pub async fn run(fleet: &Fleet, options: &WritesOptions) -> anyhow::Result<Vec<Figure>> {
-    let text = "x".repeat(options.bytes);
+pub async fn run(bench_cluster: &BenchCluster, options: &WritesOptions) -> anyhow::Result<Vec<Measurement>> {
+    let data = "x".repeat(options.bytes);
     let mut writers = Vec::new();
     for _ in 0..options.clients {
-        let writer = Writer::new(&fleet.cluster().await?)?;
-        // The connection is made before the clock runs.
+        let writer = Writer::new(&bench_cluster.next_config().await?)?;
+        // Establish the connection before timing starts.
         writer.create("", "").await.err().context("an object without a name was created")?;
         writers.push(writer);
     }
     let step = usize::try_from(options.clients.max(1)).context("too many clients")?;
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut tasks = JoinSet::new();
     for (first, writer) in (0..options.clients).zip(writers) {
-        let (total, text) = (options.writes, text.clone());
+        let (total, data) = (options.writes, data.clone());
         tasks.spawn(async move {
-            let mut times = Vec::new();
+            let mut latencies = Vec::new();
             for number in (first..total).step_by(step) {
-                let asked = Instant::now();
-                writer.create(&format!("write-{number}"), &text).await?;
-                times.push(asked.elapsed().as_secs_f64() * 1000.0);
+                let request_start = Instant::now();
+                writer.create(&format!("write-{number}"), &data).await?;
+                latencies.push(request_start.elapsed().as_secs_f64() * 1000.0);
             }
-            anyhow::Ok(times)
+            anyhow::Ok(latencies)
         });
     }
-    let mut times = Vec::new();
+    let mut latencies = Vec::new();
     while let Some(task) = tasks.join_next().await {
-        times.extend(task.context("a client")??);
+        latencies.extend(task.context("a client task panicked")??);
     }
-    let seconds = begun.elapsed().as_secs_f64();
-    let what = format!("durable writes of {} bytes by {} clients over TLS", options.bytes, options.clients);
+    let seconds = start.elapsed().as_secs_f64();
+    let label = format!("durable writes of {} bytes by {} clients over TLS", options.bytes, options.clients);
     Ok(vec![
-        Figure::new(format!("{what}: rate"), f64::from(options.writes) / seconds, "writes/s"),
-        Figure::new(format!("{what}: median"), quantile(&mut times, 0.5), "ms"),
-        Figure::new(format!("{what}: 99th of a hundred"), quantile(&mut times, 0.99), "ms"),
+        Measurement::new(format!("{label}: rate"), f64::from(options.writes) / seconds, "writes/s"),
+        Measurement::new(format!("{label}: median"), quantile(&mut latencies, 0.5), "ms"),
+        Measurement::new(format!("{label}: p99"), quantile(&mut latencies, 0.99), "ms"),
     ])
 }
 
-/// A client that does as little as it can: it shares the machine with the server that it measures.
+/// A minimal client, because it shares the CPU with the server under test.
 struct Writer {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     uri: Uri,
 }
 
 impl Writer {
-    fn new(cluster: &kube::Config) -> anyhow::Result<Self> {
-        let uri = format!("{}api/v1/namespaces/default/configmaps", cluster.cluster_url).parse()?;
-        Ok(Writer { client: Client::builder(TokioExecutor::new()).build(cluster.rustls_https_connector()?), uri })
+    fn new(config: &kube::Config) -> anyhow::Result<Self> {
+        let uri = format!("{}api/v1/namespaces/default/configmaps", config.cluster_url).parse()?;
+        Ok(Writer { client: Client::builder(TokioExecutor::new()).build(config.rustls_https_connector()?), uri })
     }
 
-    /// Returns when the ConfigMap is durable. `name`, `text`: nothing that JSON escapes.
-    async fn create(&self, name: &str, text: &str) -> anyhow::Result<()> {
-        let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"data":"{text}"}}}}"#);
+    /// Creates a ConfigMap and waits until it is durable. `name` and `data` must not need JSON
+    /// escaping.
+    async fn create(&self, name: &str, data: &str) -> anyhow::Result<()> {
+        let object = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"data":"{data}"}}}}"#);
         let request = Request::post(self.uri.clone()).header(header::CONTENT_TYPE, "application/json");
         let response = self.client.request(request.body(Full::new(object.into()))?).await?;
         let status = response.status();

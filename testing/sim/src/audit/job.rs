@@ -1,6 +1,5 @@
-//! Laws of Jobs: every Pod is counted once, counters never fall, an end is an end.
-//!
-//! In: a Job before and after a change. Out: the law that was broken. Never: the product's own arithmetic.
+//! Job invariants: every Pod is counted once, counters never decrease, and terminal conditions are
+//! final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,20 +7,21 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{
-    Audit, Violation, broken,
-    object::{condition, controller, deleting, finished, indexed, number, text, texts},
+    Audit, Violation, violated,
+    object::{condition, controller, is_deleting, is_finished, is_indexed, as_i64, as_str, string_set},
     policy,
 };
 
+/// The audited history of one Job.
 #[derive(Debug, Clone, Default)]
 pub struct JobRecord {
     pub name: String,
-    pub most_parallel: i64,
-    /// The smallest `spec.completions` there ever was.
-    pub fewest_completions: i64,
-    /// Uids ever in `uncountedTerminatedPods`, and whether as succeeded.
-    pub noted: BTreeMap<String, bool>,
-    /// Uids that have left the lists.
+    pub max_parallelism: i64,
+    /// The smallest `spec.completions` ever observed.
+    pub min_completions: i64,
+    /// Every UID ever recorded in `uncountedTerminatedPods`, with `true` for succeeded.
+    pub recorded: BTreeMap<String, bool>,
+    /// UIDs that have been removed from `uncountedTerminatedPods`.
     pub counted: BTreeSet<String>,
     pub present: bool,
     pub was_deleting: bool,
@@ -33,191 +33,196 @@ pub struct JobRecord {
 const LISTS: [(&str, bool); 2] = [("succeeded", true), ("failed", false)];
 
 impl Audit {
-    pub(super) fn job(&mut self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    pub(super) fn check_job(&mut self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
         let Some(newest) = after.or(before) else { return Ok(()) };
-        let uid = text(&newest["metadata"]["uid"]).to_owned();
-        let name = text(&newest["metadata"]["name"]).to_owned();
+        let uid = as_str(&newest["metadata"]["uid"]).to_owned();
+        let name = as_str(&newest["metadata"]["name"]).to_owned();
         let record = self.jobs.entry(uid.clone()).or_default();
         record.name = name;
         record.present = after.is_some();
         let Some(after) = after else { return Ok(()) };
-        let (parallelism, completions) = (after["spec"]["parallelism"].as_i64().unwrap_or(1), number(&after["spec"]["completions"]));
-        record.most_parallel = record.most_parallel.max(parallelism);
-        record.fewest_completions = if before.is_none() { completions } else { record.fewest_completions.min(completions) };
-        record.was_deleting |= deleting(after);
-        record.finished |= finished(after);
-        record.succeeded = number(&after["status"]["succeeded"]);
-        record.failed = number(&after["status"]["failed"]);
+        let (parallelism, completions) = (after["spec"]["parallelism"].as_i64().unwrap_or(1), as_i64(&after["spec"]["completions"]));
+        record.max_parallelism = record.max_parallelism.max(parallelism);
+        record.min_completions = if before.is_none() { completions } else { record.min_completions.min(completions) };
+        record.was_deleting |= is_deleting(after);
+        record.finished |= is_finished(after);
+        record.succeeded = as_i64(&after["status"]["succeeded"]);
+        record.failed = as_i64(&after["status"]["failed"]);
         if before.is_none() {
-            self.child(after)?;
+            self.check_scheduled_job(after)?;
         }
-        let nothing = Value::Null;
-        let before = before.unwrap_or(&nothing);
-        if foreign(after) && after["status"].as_object().is_some_and(|status| !status.is_empty()) {
-            return broken("Jobs of other managers are left alone", format!("{}: {}", after["metadata"]["name"], after["status"]));
+        let null = Value::Null;
+        let before = before.unwrap_or(&null);
+        if is_externally_managed(after) && after["status"].as_object().is_some_and(|status| !status.is_empty()) {
+            return violated("externally managed Jobs are not reconciled", format!("{}: {}", after["metadata"]["name"], after["status"]));
         }
-        self.deletion(before, after)?;
-        self.counters(&uid, before, after)?;
-        self.index_lists(&uid, before, after)?;
-        ends(before, after)
+        self.check_deletion(before, after)?;
+        self.check_counters(&uid, before, after)?;
+        self.check_index_lists(&uid, before, after)?;
+        check_conditions(before, after)
     }
 
-    /// Nobody but its user, or the end of its TTL, deletes a Job (CronJobs have Jobs of their own).
-    fn deletion(&self, before: &Value, after: &Value) -> Result<(), Violation> {
-        let name = text(&after["metadata"]["name"]);
-        if !deleting(after) || deleting(before) || self.was_asked(name) || controller(after, "CronJob").is_some() {
+    /// Checks that a Job is deleted only by a user or by its TTL. Jobs owned by a CronJob are
+    /// exempt.
+    fn check_deletion(&self, before: &Value, after: &Value) -> Result<(), Violation> {
+        let name = as_str(&after["metadata"]["name"]);
+        if !is_deleting(after) || is_deleting(before) || self.is_deletion_expected(name) || controller(after, "CronJob").is_some() {
             return Ok(());
         }
         let ttl = after["spec"]["ttlSecondsAfterFinished"].as_i64();
-        let ended = condition(after, "Complete").or_else(|| condition(after, "Failed")).map(|ended| text(&ended["lastTransitionTime"]));
+        let finished_at = condition(after, "Complete").or_else(|| condition(after, "Failed")).map(|finished_at| as_str(&finished_at["lastTransitionTime"]));
         let time = |text: &str| text.parse::<Timestamp>().map(Timestamp::as_second).ok();
-        // Two seconds after the creation, whose timestamp is rounded down (spec/jobs.md 6).
-        let visible_until = |ended: i64| time(text(&after["metadata"]["creationTimestamp"])).map_or(0, |created| created.min(ended) + 3);
-        let due = ended.and_then(time).zip(ttl).map(|(ended, ttl)| (ended + ttl).max(visible_until(ended)));
-        match (due, time(text(&after["metadata"]["deletionTimestamp"]))) {
+        // A Job stays visible for two seconds after creation, plus one because the timestamp is
+        // truncated (spec/jobs.md 6).
+        let visible_until = |finished_at: i64| time(as_str(&after["metadata"]["creationTimestamp"])).map_or(0, |created| created.min(finished_at) + 3);
+        let due = finished_at.and_then(time).zip(ttl).map(|(finished_at, ttl)| (finished_at + ttl).max(visible_until(finished_at)));
+        match (due, time(as_str(&after["metadata"]["deletionTimestamp"]))) {
             (Some(due), Some(deleted)) if deleted >= due => Ok(()),
-            _ => broken("a Job is deleted only by its user or its TTL", format!("Job {name}: due at {due:?}")),
+            _ => violated("a Job is deleted only by its user or its TTL", format!("Job {name}: due at {due:?}")),
         }
     }
 
-    /// A uid enters one list once, leaves it when its Pod has lost the finalizer, and raises the counter by exactly one.
-    fn counters(&mut self, job: &str, before: &Value, after: &Value) -> Result<(), Violation> {
-        let name = text(&after["metadata"]["name"]).to_owned();
+    /// Checks that a UID enters one uncounted list once, leaves it after the Pod's finalizer is
+    /// removed, and then increments the counter by exactly one.
+    fn check_counters(&mut self, job: &str, before: &Value, after: &Value) -> Result<(), Violation> {
+        let name = as_str(&after["metadata"]["name"]).to_owned();
         let failing = condition(after, "FailureTarget").is_some();
-        let only_terminal = policy::only_terminal(after);
+        let only_terminal = policy::counts_only_terminal_pods(after);
         for (list, succeeded) in LISTS {
-            let uncounted = |object: &Value| texts(&object["status"]["uncountedTerminatedPods"][list]);
+            let uncounted = |object: &Value| string_set(&object["status"]["uncountedTerminatedPods"][list]);
             let (old, new) = (uncounted(before), uncounted(after));
             let listed = after["status"]["uncountedTerminatedPods"][list].as_array().map_or(0, Vec::len);
             if listed != new.len() {
-                return broken("a Pod is counted once", format!("Job {name}: a uid is twice in uncounted {list}"));
+                return violated("a Pod is counted once", format!("Job {name}: duplicate UID in uncounted {list}"));
             }
             for uid in new.difference(&old) {
                 let record = self.jobs.entry(job.to_owned()).or_default();
-                if let Some(as_succeeded) = record.noted.insert(uid.clone(), succeeded) {
-                    return broken(
+                if let Some(as_succeeded) = record.recorded.insert(uid.clone(), succeeded) {
+                    return violated(
                         "a Pod is counted once",
-                        format!("Job {name}: Pod {uid} is noted as {list}, and was noted before (succeeded: {as_succeeded})"),
+                        format!("Job {name}: Pod {uid} is recorded as {list} but was already recorded (succeeded: {as_succeeded})"),
                     );
                 }
                 let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.job.as_deref() == Some(job)) else {
-                    return broken("only own Pods are counted", format!("Job {name}: {uid} in {list}"));
+                    return violated("only owned Pods are counted", format!("Job {name}: {uid} in {list}"));
                 };
-                let fits = match pod.phase.as_str() {
-                    // Decided on when it still ran, it may have succeeded meanwhile (upstream's race too).
+                let is_valid = match pod.phase.as_str() {
+                    // The Pod may have succeeded after the controller decided to count it as
+                    // failed. Upstream has the same race.
                     "Succeeded" => succeeded || failing || pod.was_deleting,
                     "Failed" => !succeeded,
-                    // The policy may have changed since; that it waited too long would show at rest.
+                    // The policy may have changed since. Counting too late is caught by the final
+                    // checks.
                     _ => !succeeded && (!pod.present || failing || (pod.was_deleting && !only_terminal)),
                 };
-                if !fits {
-                    return broken(
-                        "a Pod is counted for what it is",
-                        format!("Job {name}: Pod {} ({}) is noted as {list}", pod.name, pod.phase),
+                if !is_valid {
+                    return violated(
+                        "a Pod is counted according to its phase",
+                        format!("Job {name}: Pod {} ({}) is recorded as {list}", pod.name, pod.phase),
                     );
                 }
-                pod.mark_noted(job, succeeded, failing);
+                pod.mark_recorded(job, succeeded, failing);
             }
-            let mut left = 0;
+            let mut removed = 0;
             for uid in old.difference(&new) {
-                left += 1;
-                // One that somebody took from the Job meanwhile is not its concern any more (upstream looks at the Job's own Pods too).
+                removed += 1;
+                // Like upstream, ignore Pods that the Job no longer controls.
                 if self.pods.get(uid).is_some_and(|pod| pod.present && pod.tracked && pod.controlled) {
-                    return broken("counters rise after the finalizer is gone", format!("Job {name}: Pod {uid} is still tracked"));
+                    return violated("counters increase after finalizer removal", format!("Job {name}: Pod {uid} is still tracked"));
                 }
                 self.jobs.entry(job.to_owned()).or_default().counted.insert(uid.clone());
             }
-            let rise = number(&after["status"][list]) - number(&before["status"][list]);
-            if succeeded && indexed(after) {
-                // Its successes are counted by index (`index_lists`).
+            let increase = as_i64(&after["status"][list]) - as_i64(&before["status"][list]);
+            if succeeded && is_indexed(after) {
+                // Successes of Indexed Jobs are checked in `check_index_lists`.
                 continue;
             }
-            if rise != left {
-                return broken("counters rise by what leaves the lists", format!("Job {name}: {list} rose by {rise}, {left} uids left"));
+            if increase != removed {
+                return violated("counters increase by the UIDs removed", format!("Job {name}: {list} increased by {increase}, {removed} UIDs were removed"));
             }
         }
         Ok(())
     }
 }
 
-/// Conditions, completion time, and what must not change after the end.
-fn ends(before: &Value, after: &Value) -> Result<(), Violation> {
-    let name = text(&after["metadata"]["name"]);
+/// Checks conditions, timestamps and the fields that are frozen once a Job has finished.
+fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
+    let name = as_str(&after["metadata"]["name"]);
     let has = |object: &Value, kind: &str| condition(object, kind).is_some();
     let (complete, failed) = (has(after, "Complete"), has(after, "Failed"));
     if complete && failed {
-        return broken("a Job ends one way", format!("Job {name} is Complete and Failed"));
+        return violated("a Job has one terminal condition", format!("Job {name} is Complete and Failed"));
     }
     for kind in ["Complete", "Failed", "SuccessCriteriaMet", "FailureTarget"] {
         if has(before, kind) && !has(after, kind) {
-            return broken("terminal conditions are permanent", format!("Job {name} lost {kind}"));
+            return violated("terminal conditions are permanent", format!("Job {name} lost {kind}"));
         }
     }
     for (terminal, interim) in [("Complete", "SuccessCriteriaMet"), ("Failed", "FailureTarget")] {
         if has(after, terminal) && !has(after, interim) {
-            return broken("the interim condition comes first", format!("Job {name} is {terminal} without {interim}"));
+            return violated("the interim condition comes first", format!("Job {name} is {terminal} without {interim}"));
         }
     }
     if complete != after["status"]["completionTime"].is_string() {
-        return broken("completionTime exactly when Complete", format!("Job {name}"));
+        return violated("completionTime exactly when Complete", format!("Job {name}"));
     }
     for time in ["startTime", "completionTime"] {
-        let (was, is) = (&before["status"][time], &after["status"][time]);
-        if was.is_string() && was != is && !(time == "startTime" && after["spec"]["suspend"] == true) {
-            return broken("times of a Job stay", format!("Job {name}: {time} went from {was} to {is}"));
+        let (old, new) = (&before["status"][time], &after["status"][time]);
+        if old.is_string() && old != new && !(time == "startTime" && after["spec"]["suspend"] == true) {
+            return violated("Job timestamps do not change", format!("Job {name}: {time} went from {old} to {new}"));
         }
     }
-    enough(before, after)?;
+    check_success_count(before, after)?;
     if !(complete || failed) {
         return Ok(());
     }
     let status = &after["status"];
-    for number_ in ["active", "terminating"] {
-        if number(&status[number_]) != 0 {
-            return broken("a finished Job has no Pods under way", format!("Job {name}: {number_} is {}", status[number_]));
+    for field in ["active", "terminating"] {
+        if as_i64(&status[field]) != 0 {
+            return violated("a finished Job has no unfinished Pods", format!("Job {name}: {field} is {}", status[field]));
         }
     }
-    if LISTS.iter().any(|(list, _)| !texts(&status["uncountedTerminatedPods"][list]).is_empty()) {
-        return broken("a finished Job has counted everything", format!("Job {name}"));
+    if LISTS.iter().any(|(list, _)| !string_set(&status["uncountedTerminatedPods"][list]).is_empty()) {
+        return violated("a finished Job has counted everything", format!("Job {name}"));
     }
-    if finished(before) {
+    if is_finished(before) {
         for counter in ["succeeded", "failed"] {
             if before["status"][counter] != status[counter] {
-                return broken("counters of a finished Job stay", format!("Job {name}: {counter}"));
+                return violated("counters of a finished Job do not change", format!("Job {name}: {counter}"));
             }
         }
     }
-    let reason = condition(after, "Failed").map_or("", |failed| text(&failed["reason"]));
-    if failed && !REASONS.contains(&reason) {
-        return broken("Failed has a reason", format!("Job {name}: {reason:?}"));
+    let reason = condition(after, "Failed").map_or("", |failed| as_str(&failed["reason"]));
+    if failed && !FAILURE_REASONS.contains(&reason) {
+        return violated("Failed has a reason", format!("Job {name}: {reason:?}"));
     }
     Ok(())
 }
 
-/// Success by number is decided when there are enough: with the interim condition, which stays although an elastic Job may grow until its
-/// end.
-fn enough(before: &Value, after: &Value) -> Result<(), Violation> {
-    let (name, status) = (text(&after["metadata"]["name"]), &after["status"]);
+/// Checks that count-based success has enough successes when `SuccessCriteriaMet` is added. The
+/// condition remains even if an elastic Job grows afterwards.
+fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
+    let (name, status) = (as_str(&after["metadata"]["name"]), &after["status"]);
     let new = |kind: &str| condition(after, kind).filter(|_| condition(before, kind).is_none());
-    let by_number = |condition: &Value| text(&condition["reason"]) != "SuccessPolicy";
-    let wanted = after["spec"]["completions"].as_i64().unwrap_or(1);
-    let succeeded = number(&status["succeeded"]);
-    if new("SuccessCriteriaMet").is_some_and(by_number) {
-        let noted = texts(&status["uncountedTerminatedPods"]["succeeded"]).len() as i64;
-        if succeeded + noted < wanted {
-            return broken("success means enough successes", format!("Job {name}: {succeeded} and {noted} of {wanted}"));
+    let is_count_based = |condition: &Value| as_str(&condition["reason"]) != "SuccessPolicy";
+    let completions = after["spec"]["completions"].as_i64().unwrap_or(1);
+    let succeeded = as_i64(&status["succeeded"]);
+    if new("SuccessCriteriaMet").is_some_and(is_count_based) {
+        let recorded = string_set(&status["uncountedTerminatedPods"]["succeeded"]).len() as i64;
+        if succeeded + recorded < completions {
+            return violated("SuccessCriteriaMet requires enough successes", format!("Job {name}: {succeeded} and {recorded} of {completions}"));
         }
     }
-    if new("Complete").is_some_and(by_number) && !indexed(after) && succeeded < wanted {
-        return broken("Complete means enough successes", format!("Job {name}: {succeeded} of {wanted}"));
+    if new("Complete").is_some_and(is_count_based) && !is_indexed(after) && succeeded < completions {
+        return violated("Complete requires enough successes", format!("Job {name}: {succeeded} of {completions}"));
     }
     Ok(())
 }
 
-/// Why a Job may fail (spec/jobs.md 3.2).
-const REASONS: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "PodFailurePolicy", "FailedIndexes", "MaxFailedIndexesExceeded"];
+/// Valid reasons of the `Failed` condition (spec/jobs.md 3.2).
+const FAILURE_REASONS: [&str; 5] = ["BackoffLimitExceeded", "DeadlineExceeded", "PodFailurePolicy", "FailedIndexes", "MaxFailedIndexesExceeded"];
 
-/// Another controller manages this Job.
-pub(super) fn foreign(job: &Value) -> bool {
+/// Returns whether another controller manages the Job.
+pub(super) fn is_externally_managed(job: &Value) -> bool {
     job["spec"]["managedBy"].as_str().is_some_and(|manager| manager != "kubernetes.io/job-controller")
 }

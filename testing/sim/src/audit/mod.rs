@@ -1,7 +1,7 @@
-//! The auditors: laws that hold after every revision, and at rest.
+//! The auditors check invariants after every store revision, after a crash and at quiescence.
 //!
-//! In: every change of the store, in order, and its state after a crash. Out: the first law that was broken. Never: a question to a
-//! component (what a controller believes is no evidence); a write.
+//! They only read the store's change stream, and share no logic with the controllers that they
+//! check.
 
 mod indexes;
 mod job;
@@ -23,65 +23,73 @@ use serde_json::Value;
 
 use crate::random::fnv;
 use job::JobRecord;
-use object::{flag, owner, text};
+use object::{is_true, owner, as_str};
 use pod::PodRecord;
 
-/// A law that does not hold.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    pub law: &'static str,
+    pub invariant: &'static str,
     pub details: String,
 }
 
-pub(crate) fn broken<T>(law: &'static str, details: impl Into<String>) -> Result<T, Violation> {
-    Err(Violation { law, details: details.into() })
+pub(crate) fn violated<T>(invariant: &'static str, details: impl Into<String>) -> Result<T, Violation> {
+    Err(Violation { invariant, details: details.into() })
 }
 
+/// The store key prefix of Jobs.
 pub const JOBS: &str = "/batch/jobs/";
+/// The store key prefix of CronJobs.
 pub const CRON_JOBS: &str = "/batch/cronjobs/";
+/// The store key prefix of Pods.
 pub const PODS: &str = "/core/pods/";
-/// Kinds that may lose acknowledged writes in a crash (relaxed), and that may be written at rest.
+/// Kinds with relaxed durability. They may lose acknowledged writes in a crash, and may be written
+/// during quiescence.
 const RELAXED: [&str; 2] = ["/core/events/", "/coordination.k8s.io/leases/"];
 
-fn relaxed(key: &str) -> bool {
+fn is_relaxed(key: &str) -> bool {
     RELAXED.iter().any(|prefix| key.starts_with(prefix)) || key.contains("/events/")
 }
 
-/// Everything that the auditors know.
+/// The auditors' accumulated state.
 #[derive(Default)]
 pub struct Audit {
     pub revision: Revision,
-    /// The store as its changes tell it: revision and value by key.
+    /// A mirror of the store: revision and value by key.
     objects: BTreeMap<String, (Revision, Arc<Value>)>,
-    /// By uid; never forgotten.
+    /// Every Pod ever seen, by UID.
     pub(crate) pods: BTreeMap<String, PodRecord>,
     pub(crate) jobs: BTreeMap<String, JobRecord>,
-    /// CronJob and planned time of every Job that a CronJob made.
-    pub(crate) planned: BTreeSet<(String, String)>,
+    /// The CronJob UID and scheduled time of every Job that a CronJob created.
+    pub(crate) scheduled_runs: BTreeSet<(String, String)>,
     /// Names of Jobs that users have deleted.
-    asked: BTreeSet<String>,
-    /// Pods beyond parallelism that lost answers may have made.
-    pub surplus: i64,
-    /// Changes of Jobs and of Pods with an owner since the last look.
-    pub busy: u64,
+    requested_deletions: BTreeSet<String>,
+    /// How many Pods may exceed parallelism, for example because of lost responses.
+    pub allowed_extra_pods: i64,
+    /// Writes to Jobs, CronJobs and Job-owned Pods since the caller last reset this counter.
+    pub write_count: u64,
 }
 
 impl Audit {
-    /// `note` gets a line for each change.
-    pub fn take(&mut self, changes: &[Change], note: &mut dyn FnMut(String)) -> Result<(), Violation> {
+    /// Audits a batch of changes, and calls `log` with one line for each.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violated invariant.
+    pub fn observe(&mut self, changes: &[Change], log: &mut dyn FnMut(String)) -> Result<(), Violation> {
         for change in changes {
             if change.revision < self.revision {
-                return broken("revisions rise", format!("{} after {} at {}", change.revision, self.revision, change.key));
+                return violated("revisions increase", format!("{} after {} at {}", change.revision, self.revision, change.key));
             }
             self.revision = change.revision;
             let bytes = change.entry.as_ref().map(|entry| &*entry.value);
-            let value = bytes.map(value);
+            let value = bytes.map(parse_value);
             let before = self.objects.get(&*change.key).cloned();
             if before.as_ref().is_some_and(|(revision, _)| *revision >= change.revision) {
-                return broken("resourceVersions rise", format!("{} at {}", change.key, change.revision));
+                return violated("resourceVersions increase", format!("{} at {}", change.key, change.revision));
             }
-            note(line(&change.key, change.revision, bytes.zip(value.as_ref())));
-            self.change(&change.key, before.as_ref().map(|(_, value)| &**value), value.as_ref())?;
+            log(format_change(&change.key, change.revision, bytes.zip(value.as_ref())));
+            self.check_change(&change.key, before.as_ref().map(|(_, value)| &**value), value.as_ref())?;
             match value {
                 Some(value) => self.objects.insert(change.key.to_string(), (change.revision, Arc::new(value))),
                 None => self.objects.remove(&*change.key),
@@ -90,108 +98,113 @@ impl Audit {
         Ok(())
     }
 
-    fn change(&mut self, key: &str, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    fn check_change(&mut self, key: &str, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
         if let (Some(before), None) = (before, after)
             && before["metadata"]["finalizers"].as_array().is_some_and(|finalizers| finalizers.len() > 1)
         {
-            // The write that takes the last one deletes the object.
-            return broken("finalizers hold an object", format!("{key} went with {}", before["metadata"]["finalizers"]));
+            // The write that removes the last finalizer also deletes the object, so one may remain.
+            return violated("finalizers block deletion", format!("{key} was deleted with {}", before["metadata"]["finalizers"]));
         }
         if key.starts_with(PODS) {
-            self.busy += u64::from(after.or(before).is_some_and(|pod| owner(pod).is_some()));
-            self.pod(before, after)
+            self.write_count += u64::from(after.or(before).is_some_and(|pod| owner(pod).is_some()));
+            self.check_pod(before, after)
         } else if key.starts_with(JOBS) {
-            self.busy += 1;
-            self.job(before, after)
+            self.write_count += 1;
+            self.check_job(before, after)
         } else if key.starts_with(CRON_JOBS) {
-            self.busy += 1;
-            self.cron_job(before, after)
+            self.write_count += 1;
+            self.check_cron_job(before, after)
         } else {
             Ok(())
         }
     }
 
-    /// A user is about to delete the Job of that name.
-    pub fn deletion_asked(&mut self, name: &str) {
-        self.asked.insert(name.to_owned());
+    /// Records that a user is about to delete the named Job.
+    pub fn expect_deletion(&mut self, name: &str) {
+        self.requested_deletions.insert(name.to_owned());
     }
 
-    pub(crate) fn was_asked(&self, name: &str) -> bool {
-        self.asked.contains(name)
+    pub(crate) fn is_deletion_expected(&self, name: &str) -> bool {
+        self.requested_deletions.contains(name)
     }
 
-    /// After a crash: what was acknowledged as durable is there, as it was, and nothing else.
-    pub fn compare(&mut self, entries: &[Entry], revision: Revision) -> Result<(), Violation> {
+    /// Checks the store's contents after a crash, and continues from them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the revision decreased or the contents differ from the acknowledged durable writes.
+    pub fn check_recovery(&mut self, entries: &[Entry], revision: Revision) -> Result<(), Violation> {
         if revision < self.revision {
-            return broken("no revision is given out twice", format!("the store came back at {revision}, {} had been seen", self.revision));
+            return violated("revisions are never reused", format!("the store recovered at revision {revision} after reaching {}", self.revision));
         }
-        let mut found = BTreeMap::new();
+        let mut recovered = BTreeMap::new();
         for entry in entries {
-            let value = value(&entry.value);
-            let same = self.objects.get(&*entry.key).is_some_and(|(known, before)| *known == entry.mod_revision && **before == value);
-            if !same && !relaxed(&entry.key) {
-                return broken("acknowledged writes survive a crash", format!("{} is another at {}", entry.key, entry.mod_revision));
+            let value = parse_value(&entry.value);
+            let is_unchanged = self.objects.get(&*entry.key).is_some_and(|(known_revision, before)| *known_revision == entry.mod_revision && **before == value);
+            if !is_unchanged && !is_relaxed(&entry.key) {
+                return violated("acknowledged writes survive a crash", format!("{} differs at revision {}", entry.key, entry.mod_revision));
             }
-            found.insert(entry.key.to_string(), (entry.mod_revision, Arc::new(value)));
+            recovered.insert(entry.key.to_string(), (entry.mod_revision, Arc::new(value)));
         }
-        if let Some(lost) = self.objects.keys().find(|key| !found.contains_key(*key) && !relaxed(key)) {
-            return broken("acknowledged writes survive a crash", format!("{lost} is lost"));
+        if let Some(lost) = self.objects.keys().find(|key| !recovered.contains_key(*key) && !is_relaxed(key)) {
+            return violated("acknowledged writes survive a crash", format!("{lost} is lost"));
         }
-        self.objects = found;
+        self.objects = recovered;
         self.revision = revision;
         Ok(())
     }
 
-    /// Present objects below a prefix.
-    pub(crate) fn present(&self, prefix: &str) -> impl Iterator<Item = &Value> {
+    /// Returns the existing objects under a key prefix.
+    pub(crate) fn list(&self, prefix: &str) -> impl Iterator<Item = &Value> {
         let prefix = prefix.to_owned();
         self.objects.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix)).map(|(_, (_, value))| &**value)
     }
 
-    pub(crate) fn present_job(&self, uid: &str) -> Option<&Value> {
-        self.present(JOBS).find(|job| text(&job["metadata"]["uid"]) == uid)
+    pub(crate) fn find_job(&self, uid: &str) -> Option<&Value> {
+        self.list(JOBS).find(|job| as_str(&job["metadata"]["uid"]) == uid)
     }
 
-    /// How many objects are below a prefix.
+    /// Returns the number of objects under a key prefix.
     pub fn count(&self, prefix: &str) -> usize {
-        self.present(prefix).count()
+        self.list(prefix).count()
     }
 
+    /// Returns the numbers of Jobs and Pods ever seen.
     pub fn counts(&self) -> (usize, usize) {
         (self.jobs.len(), self.pods.len())
     }
 }
 
-fn value(bytes: &[u8]) -> Value {
+fn parse_value(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or(Value::Null)
 }
 
-/// One change in the journal: what a reader wants to see, and a hash of all of it.
-fn line(key: &str, revision: Revision, value: Option<(&[u8], &Value)>) -> String {
+/// Formats a change for the journal as a short summary and a hash of the whole value.
+fn format_change(key: &str, revision: Revision, value: Option<(&[u8], &Value)>) -> String {
     let Some((bytes, value)) = value else { return format!("{revision} {key} deleted") };
     let hash = if key.starts_with("/core/nodes/") {
-        let mut normal = value.clone();
-        // The port of the logs server is the kernel's choice, the rest is this machine's.
-        normal["status"] = normal["status"]["conditions"].take();
-        fnv(normal.to_string().as_bytes())
+        let mut normalized = value.clone();
+        // Only the conditions are deterministic; the rest of a Node's status depends on the host.
+        normalized["status"] = normalized["status"]["conditions"].take();
+        fnv(normalized.to_string().as_bytes())
     } else {
         fnv(bytes)
     };
     let status = &value["status"];
-    let short = if key.starts_with(PODS) {
-        let gone = if value["metadata"]["deletionTimestamp"].is_string() { " deleting" } else { "" };
-        format!("{}{gone} {}", text(&status["phase"]), value["metadata"]["finalizers"])
+    let summary = if key.starts_with(PODS) {
+        let deletion_marker = if value["metadata"]["deletionTimestamp"].is_string() { " deleting" } else { "" };
+        format!("{}{deletion_marker} {}", as_str(&status["phase"]), value["metadata"]["finalizers"])
     } else if key.starts_with(JOBS) {
         let conditions: Vec<&str> =
-            status["conditions"].as_array().into_iter().flatten().filter(|c| flag(c)).map(|c| text(&c["type"])).collect();
+            status["conditions"].as_array().into_iter().flatten().filter(|c| is_true(c)).map(|c| as_str(&c["type"])).collect();
         format!(
             "active {} succeeded {} failed {} uncounted {} {conditions:?}",
             status["active"], status["succeeded"], status["failed"], status["uncountedTerminatedPods"]
         )
     } else if key.contains("/events/") {
-        format!("{} {}", text(&value["reason"]), text(&value["message"]))
+        format!("{} {}", as_str(&value["reason"]), as_str(&value["message"]))
     } else {
         String::new()
     };
-    format!("{revision} {key} {short} #{hash:016x}")
+    format!("{revision} {key} {summary} #{hash:016x}")
 }

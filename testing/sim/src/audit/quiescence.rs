@@ -1,80 +1,83 @@
-//! Laws at rest: after all faults have ended, every Job has ended, and the books are right.
-//!
-//! In: what the auditors saw, what the machine did. Out: what still has to happen, or the law that was broken. Never: patience (the caller
-//! has it).
+//! Invariants at quiescence: once faults have stopped, every Job finishes and its counters are
+//! correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use super::{
-    Audit, JOBS, PODS, Violation, broken,
-    job::foreign,
-    object::{deleting, finished, indexed, number, owner, terminal, text, tracked},
-    pod::Counts,
+    Audit, JOBS, PODS, Violation, violated,
+    job::is_externally_managed,
+    object::{is_deleting, is_finished, is_indexed, as_i64, owner, is_terminal, as_str, is_tracked},
+    pod::CountAs,
 };
 
 impl Audit {
-    /// What is not settled yet; None at rest.
-    pub fn unsettled(&self) -> Option<String> {
-        for job in self.present(JOBS) {
-            let name = text(&job["metadata"]["name"]);
-            if deleting(job) {
+    /// Describes some outstanding work, or returns `None` at quiescence.
+    pub fn pending_work(&self) -> Option<String> {
+        for job in self.list(JOBS) {
+            let name = as_str(&job["metadata"]["name"]);
+            if is_deleting(job) {
                 return Some(format!("Job {name} is being deleted: {}", job["metadata"]["finalizers"]));
             }
-            if foreign(job) {
+            if is_externally_managed(job) {
                 continue;
             }
-            if finished(job) && !job["spec"]["ttlSecondsAfterFinished"].is_null() {
-                return Some(format!("Job {name} waits for the end of its TTL"));
+            if is_finished(job) && !job["spec"]["ttlSecondsAfterFinished"].is_null() {
+                return Some(format!("Job {name} is waiting for its TTL to expire"));
             }
-            if !finished(job) {
-                return Some(format!("Job {name} has not ended: {} {}", job["spec"]["parallelism"], job["status"]));
+            if !is_finished(job) {
+                return Some(format!("Job {name} has not finished: {} {}", job["spec"]["parallelism"], job["status"]));
             }
         }
-        let jobs: BTreeSet<&str> = self.present(JOBS).map(|job| text(&job["metadata"]["uid"])).collect();
-        for pod in self.present(PODS) {
-            let name = text(&pod["metadata"]["name"]);
-            if tracked(pod) {
-                return Some(format!("Pod {name} keeps the tracking finalizer ({})", text(&pod["status"]["phase"])));
+        let jobs: BTreeSet<&str> = self.list(JOBS).map(|job| as_str(&job["metadata"]["uid"])).collect();
+        for pod in self.list(PODS) {
+            let name = as_str(&pod["metadata"]["name"]);
+            if is_tracked(pod) {
+                return Some(format!("Pod {name} still has the tracking finalizer ({})", as_str(&pod["status"]["phase"])));
             }
-            if deleting(pod) {
+            if is_deleting(pod) {
                 return Some(format!("Pod {name} is being deleted"));
             }
-            // Without an owner nobody promises its end: OnFailure restarts for ever.
-            if !terminal(pod) && owner(pod).is_some() {
-                return Some(format!("Pod {name} has not ended"));
+            // An ownerless Pod need not finish: with OnFailure it may restart forever.
+            if !is_terminal(pod) && owner(pod).is_some() {
+                return Some(format!("Pod {name} has not finished"));
             }
             if owner(pod).is_some_and(|job| !jobs.contains(job)) {
                 return Some(format!("Pod {name} has outlived its Job"));
             }
         }
-        self.history()
+        self.pending_cron_job_cleanup()
     }
 
-    /// The counters against a count of the Pods themselves, and the machine's record against the API's.
-    pub fn settle(&self, starts: &[String], running: &[String]) -> Result<(), Violation> {
+    /// Checks Job counters against Pod outcomes, and the runtime's container IDs against the stored
+    /// Pods.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first violated invariant.
+    pub fn check_final_state(&self, starts: &[String], running: &[String]) -> Result<(), Violation> {
         for (uid, job) in &self.jobs {
             if !job.finished || job.was_deleting || !job.present {
                 continue;
             }
-            let (mut succeeded, mut failed, mut perhaps) = (0, 0, 0);
-            for (_, counts) in self.pods.values().flat_map(|pod| &pod.counts).filter(|(job, _)| job == uid) {
+            let (mut succeeded, mut failed, mut optional) = (0, 0, 0);
+            for (_, counts) in self.pods.values().flat_map(|pod| &pod.count_as).filter(|(job, _)| job == uid) {
                 match counts {
-                    Counts::Succeeded => succeeded += 1,
-                    Counts::Failed => failed += 1,
-                    Counts::Perhaps => perhaps += 1,
-                    Counts::No | Counts::IfNotedLater | Counts::IfJobFails => {}
+                    CountAs::Succeeded => succeeded += 1,
+                    CountAs::Failed => failed += 1,
+                    CountAs::Optional => optional += 1,
+                    CountAs::Ignored | CountAs::IfRecordedLater | CountAs::IfJobFails => {}
                 }
             }
-            let fits = |counter: i64, truth: i64| counter >= truth && counter <= truth + perhaps;
-            // Successes of an Indexed Job are counted by index, with every write.
-            let by_index = self.present_job(uid).is_some_and(indexed);
-            if !(by_index || fits(job.succeeded, succeeded)) || !fits(job.failed, failed) {
-                return broken(
-                    "counters are the truth",
+            let is_in_range = |counter: i64, expected: i64| counter >= expected && counter <= expected + optional;
+            // Successes of Indexed Jobs are checked per index on every write.
+            let by_index = self.find_job(uid).is_some_and(is_indexed);
+            if !(by_index || is_in_range(job.succeeded, succeeded)) || !is_in_range(job.failed, failed) {
+                return violated(
+                    "counters match Pod outcomes",
                     format!(
-                        "Job {}: succeeded {} failed {}, its Pods say {succeeded} and {failed} (and perhaps {perhaps})",
+                        "Job {}: succeeded {} failed {}, expected {succeeded} and {failed} (plus up to {optional})",
                         job.name, job.succeeded, job.failed
                     ),
                 );
@@ -83,26 +86,26 @@ impl Audit {
         let mut seen = BTreeMap::new();
         for id in starts {
             if seen.insert(id, ()).is_some() {
-                return broken("no attempt starts twice", id.clone());
+                return violated("no attempt starts twice", id.clone());
             }
         }
-        let alive: BTreeSet<&str> = self.present(PODS).filter(|pod| !terminal(pod)).map(|pod| text(&pod["metadata"]["uid"])).collect();
+        let alive: BTreeSet<&str> = self.list(PODS).filter(|pod| !is_terminal(pod)).map(|pod| as_str(&pod["metadata"]["uid"])).collect();
         for id in running {
             if !alive.iter().any(|uid| !uid.is_empty() && id.starts_with(uid)) {
-                return broken("nothing runs without a Pod", id.clone());
+                return violated("nothing runs without a Pod", id.clone());
             }
         }
-        for job in self.present(JOBS) {
-            let live = self.active(job);
-            if live != number(&job["status"]["active"]) {
-                return broken("status.active is the truth at rest", format!("Job {}", text(&job["metadata"]["name"])));
+        for job in self.list(JOBS) {
+            let live = self.count_active_pods(job);
+            if live != as_i64(&job["status"]["active"]) {
+                return violated("status.active is accurate at quiescence", format!("Job {}", as_str(&job["metadata"]["name"])));
             }
         }
         Ok(())
     }
 
-    /// All Jobs as one line each, for the end of a report.
+    /// Returns one line per Job for a failure report.
     pub fn summary(&self) -> Vec<String> {
-        self.present(JOBS).map(|job: &Value| format!("{} {}", text(&job["metadata"]["name"]), job["status"])).collect()
+        self.list(JOBS).map(|job: &Value| format!("{} {}", as_str(&job["metadata"]["name"]), job["status"])).collect()
     }
 }

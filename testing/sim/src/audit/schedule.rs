@@ -1,60 +1,58 @@
-//! Laws of CronJobs: a planned time runs once, `Forbid` and `Replace` never two at a time, the last planned time never goes back
-//! (spec/jobs.md 7).
-//!
-//! In: CronJobs and their Jobs before and after a change. Out: the law that was broken. Never: the product's own schedule.
+//! CronJob invariants (spec/jobs.md 7): a scheduled time runs once, `Forbid` and `Replace` prevent
+//! concurrent Jobs, and `lastScheduleTime` never decreases.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::{
-    Audit, CRON_JOBS, JOBS, Violation, broken,
-    object::{controller, deleting, finished, number, text},
+    Audit, CRON_JOBS, JOBS, Violation, violated,
+    object::{controller, is_deleting, is_finished, as_i64, as_str},
 };
 
-const PLANNED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+const SCHEDULED_TIME_ANNOTATION: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
 impl Audit {
-    /// A Job that a CronJob has just made.
-    pub(super) fn child(&mut self, job: &Value) -> Result<(), Violation> {
+    /// Checks a new Job if a CronJob owns it.
+    pub(super) fn check_scheduled_job(&mut self, job: &Value) -> Result<(), Violation> {
         let Some(cron_job) = controller(job, "CronJob") else { return Ok(()) };
-        let (name, planned) = (text(&job["metadata"]["name"]), text(&job["metadata"]["annotations"][PLANNED]));
-        if !self.planned.insert((cron_job.to_owned(), planned.to_owned())) {
-            return broken("a planned time runs once", format!("Job {name} is another one for {planned}"));
+        let (name, scheduled_time) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]));
+        if !self.scheduled_runs.insert((cron_job.to_owned(), scheduled_time.to_owned())) {
+            return violated("a scheduled time runs once", format!("Job {name} is a duplicate for {scheduled_time}"));
         }
-        let Some(owner) = self.present(CRON_JOBS).find(|owner| text(&owner["metadata"]["uid"]) == cron_job) else { return Ok(()) };
-        let policy = text(&owner["spec"]["concurrencyPolicy"]);
-        let running = |other: &&Value| controller(other, "CronJob") == Some(cron_job) && !finished(other) && !deleting(other);
-        if let Some(other) = self.present(JOBS).find(running).filter(|_| policy != "Allow") {
-            return broken("no two at a time", format!("Job {name} began beside {} under {policy}", text(&other["metadata"]["name"])));
+        let Some(owner) = self.list(CRON_JOBS).find(|owner| as_str(&owner["metadata"]["uid"]) == cron_job) else { return Ok(()) };
+        let policy = as_str(&owner["spec"]["concurrencyPolicy"]);
+        let running = |other: &&Value| controller(other, "CronJob") == Some(cron_job) && !is_finished(other) && !is_deleting(other);
+        if let Some(other) = self.list(JOBS).find(running).filter(|_| policy != "Allow") {
+            return violated("concurrencyPolicy is respected", format!("Job {name} overlaps {} under {policy}", as_str(&other["metadata"]["name"])));
         }
         Ok(())
     }
 
-    pub(super) fn cron_job(&self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
+    pub(super) fn check_cron_job(&self, before: Option<&Value>, after: Option<&Value>) -> Result<(), Violation> {
         let (Some(before), Some(after)) = (before, after) else { return Ok(()) };
-        let last = |object: &Value| text(&object["status"]["lastScheduleTime"]).to_owned();
+        let last = |object: &Value| as_str(&object["status"]["lastScheduleTime"]).to_owned();
         if last(after) < last(before) {
-            return broken("the last planned time never goes back", format!("from {} to {}", last(before), last(after)));
+            return violated("lastScheduleTime never decreases", format!("from {} to {}", last(before), last(after)));
         }
         Ok(())
     }
 
-    /// What a CronJob still has to clean up.
-    pub(super) fn history(&self) -> Option<String> {
+    /// Describes any cleanup that a CronJob has yet to do.
+    pub(super) fn pending_cron_job_cleanup(&self) -> Option<String> {
         let mut kept: BTreeMap<(&str, bool), i64> = BTreeMap::new();
-        for job in self.present(JOBS).filter(|job| finished(job)) {
+        for job in self.list(JOBS).filter(|job| is_finished(job)) {
             if let Some(owner) = controller(job, "CronJob") {
-                let well = super::object::condition(job, "Complete").is_some();
-                *kept.entry((owner, well)).or_default() += 1;
+                let succeeded = super::object::condition(job, "Complete").is_some();
+                *kept.entry((owner, succeeded)).or_default() += 1;
             }
         }
-        for owner in self.present(CRON_JOBS) {
-            let (uid, name) = (text(&owner["metadata"]["uid"]), text(&owner["metadata"]["name"]));
-            for (well, limit) in [(true, "successfulJobsHistoryLimit"), (false, "failedJobsHistoryLimit")] {
-                let (kept, limit) = (kept.get(&(uid, well)).copied().unwrap_or(0), number(&owner["spec"][limit]));
+        for owner in self.list(CRON_JOBS) {
+            let (uid, name) = (as_str(&owner["metadata"]["uid"]), as_str(&owner["metadata"]["name"]));
+            for (succeeded, limit) in [(true, "successfulJobsHistoryLimit"), (false, "failedJobsHistoryLimit")] {
+                let (kept, limit) = (kept.get(&(uid, succeeded)).copied().unwrap_or(0), as_i64(&owner["spec"][limit]));
                 if kept > limit {
-                    return Some(format!("CronJob {name} keeps {kept} finished Jobs (well: {well}) of {limit}"));
+                    return Some(format!("CronJob {name} keeps {kept} finished Jobs (succeeded: {succeeded}), limit {limit}"));
                 }
             }
             if owner["status"]["active"].as_array().is_some_and(|active| !active.is_empty()) {

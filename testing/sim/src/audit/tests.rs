@@ -1,6 +1,4 @@
-//! Each law catches the history that breaks it, and passes the one that keeps it.
-//!
-//! In: short histories of one Job and its Pod. Out: assertions. Never: a component of the product.
+//! Feeds short hand-written histories to the auditors, and checks which invariant each violates.
 #![allow(clippy::unwrap_used)]
 
 use piecework_store::{Change, Entry};
@@ -8,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// A history, written change by change.
+/// A store history that is audited as it is written.
 #[derive(Default)]
 struct History {
     audit: Audit,
@@ -49,37 +47,37 @@ impl History {
                 mod_revision: self.revision,
             });
             let change = Change { key: key.into(), revision: self.revision, entry, previous: None };
-            self.audit.take(&[change], &mut |_| {})
+            self.audit.observe(&[change], &mut |_| {})
         })
     }
 
-    /// The law that the history breaks, at its last step.
-    fn of(steps: &[(&str, Option<Value>)]) -> Option<&'static str> {
+    /// Returns the invariant that the last step violates, if any.
+    fn violated_invariant(steps: &[(&str, Option<Value>)]) -> Option<&'static str> {
         let mut history = History::default();
         let (last, first) = steps.split_last().unwrap();
         for (key, value) in first {
             history.write(key, value.clone()).unwrap();
         }
-        history.write(last.0, last.1.clone()).err().map(|violation| violation.law)
+        history.write(last.0, last.1.clone()).err().map(|violation| violation.invariant)
     }
 }
 
 #[test]
-fn histories() {
+fn detects_job_and_pod_violations() {
     let running = || (POD, Some(pod("Running", true, false)));
     let succeeded = || (POD, Some(pod("Succeeded", true, false)));
-    let freed = || (POD, Some(pod("Succeeded", false, false)));
+    let untracked = || (POD, Some(pod("Succeeded", false, false)));
     let new = || (JOB, Some(job(json!({}))));
-    let noted = || (JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))));
+    let recorded = || (JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}))));
     let counted = || (JOB, Some(job(json!({"succeeded": 1}))));
-    let done = |more: Value| {
+    let done = |extra: Value| {
         let mut status = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
-        more.as_object().unwrap().iter().for_each(|(key, value)| status[key] = value.clone());
+        extra.as_object().unwrap().iter().for_each(|(key, value)| status[key] = value.clone());
         (JOB, Some(job(status)))
     };
-    let good = || vec![new(), running(), succeeded(), noted(), freed(), counted(), done(json!({}))];
-    let with = |steps: usize, more: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
-        good().into_iter().take(steps).chain(more.iter().cloned()).collect()
+    let valid_steps = || vec![new(), running(), succeeded(), recorded(), untracked(), counted(), done(json!({}))];
+    let with = |steps: usize, extra: &[(&'static str, Option<Value>)]| -> Vec<(&str, Option<Value>)> {
+        valid_steps().into_iter().take(steps).chain(extra.iter().cloned()).collect()
     };
     let status = |status: Value| (JOB, Some(job(status)));
     let grown = || {
@@ -88,16 +86,16 @@ fn histories() {
         (key, job)
     };
     let cases = [
-        (good(), None),
+        (valid_steps(), None),
         (with(3, &[(POD, Some(pod("Failed", true, false)))]), Some("terminal phases are final")),
-        (with(3, &[freed()]), Some("a Pod is noted before it is freed")),
-        (with(4, &[counted()]), Some("counters rise after the finalizer is gone")),
-        (with(6, &[noted()]), Some("a Pod is counted once")),
-        (with(6, &[status(json!({"succeeded": 2}))]), Some("counters rise by what leaves the lists")),
-        (with(6, &[status(json!({}))]), Some("counters rise by what leaves the lists")),
+        (with(3, &[untracked()]), Some("a Pod is recorded before finalizer removal")),
+        (with(4, &[counted()]), Some("counters increase after finalizer removal")),
+        (with(6, &[recorded()]), Some("a Pod is counted once")),
+        (with(6, &[status(json!({"succeeded": 2}))]), Some("counters increase by the UIDs removed")),
+        (with(6, &[status(json!({}))]), Some("counters increase by the UIDs removed")),
         (with(4, &[status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"], "failed": ["pod"]}}))]), Some("a Pod is counted once")),
-        (with(1, &[noted()]), Some("only own Pods are counted")),
-        (with(2, &[noted()]), Some("a Pod is counted for what it is")),
+        (with(1, &[recorded()]), Some("only owned Pods are counted")),
+        (with(2, &[recorded()]), Some("a Pod is counted according to its phase")),
         (with(7, &[counted()]), Some("terminal conditions are permanent")),
         (with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["Complete"])}))]), Some("the interim condition comes first")),
         (
@@ -106,14 +104,14 @@ fn histories() {
         ),
         (
             with(6, &[done(json!({"conditions": conditions(&["SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"])}))]),
-            Some("a Job ends one way"),
+            Some("a Job has one terminal condition"),
         ),
-        (with(6, &[done(json!({"active": 1}))]), Some("a finished Job has no Pods under way")),
-        (with(7, &[done(json!({"completionTime": "later"}))]), Some("times of a Job stay")),
-        (with(1, &[done(json!({"succeeded": 0}))]), Some("success means enough successes")),
+        (with(6, &[done(json!({"active": 1}))]), Some("a finished Job has no unfinished Pods")),
+        (with(7, &[done(json!({"completionTime": "later"}))]), Some("Job timestamps do not change")),
+        (with(1, &[done(json!({"succeeded": 0}))]), Some("SuccessCriteriaMet requires enough successes")),
         (
             with(6, &[status(json!({"succeeded": 1, "conditions": conditions(&["SuccessCriteriaMet"])})), grown()]),
-            Some("Complete means enough successes"),
+            Some("Complete requires enough successes"),
         ),
         (
             with(
@@ -130,75 +128,75 @@ fn histories() {
             Some("active Pods are at most parallelism"),
         ),
     ];
-    for (number, (steps, law)) in cases.into_iter().enumerate() {
-        assert_eq!(History::of(&steps), law, "case {number}");
+    for (number, (steps, invariant)) in cases.into_iter().enumerate() {
+        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
 #[test]
-fn a_crash_may_lose_events_and_nothing_else() {
+fn crash_may_lose_only_relaxed_writes() {
     let entry = |key: &str, revision| Entry { key: key.into(), value: "{}".into(), create_revision: 1, mod_revision: revision };
     let mut history = History::default();
     history.write(JOB, Some(json!({}))).unwrap();
     history.write("/core/events/default/e", Some(json!({}))).unwrap();
-    assert_eq!(history.audit.compare(&[entry(JOB, 1)], 5), Ok(()));
-    let lost = history.audit.compare(&[], 6).unwrap_err();
-    assert_eq!(lost.law, "acknowledged writes survive a crash");
-    let other = history.audit.compare(&[entry(JOB, 2)], 6).unwrap_err();
-    assert_eq!(other.law, "acknowledged writes survive a crash");
-    assert_eq!(history.audit.compare(&[entry(JOB, 1)], 4).unwrap_err().law, "no revision is given out twice");
+    assert_eq!(history.audit.check_recovery(&[entry(JOB, 1)], 5), Ok(()));
+    let lost = history.audit.check_recovery(&[], 6).unwrap_err();
+    assert_eq!(lost.invariant, "acknowledged writes survive a crash");
+    let other = history.audit.check_recovery(&[entry(JOB, 2)], 6).unwrap_err();
+    assert_eq!(other.invariant, "acknowledged writes survive a crash");
+    assert_eq!(history.audit.check_recovery(&[entry(JOB, 1)], 4).unwrap_err().invariant, "revisions are never reused");
 }
 
 #[test]
-fn at_rest_the_books_are_right() {
+fn checks_final_state() {
     let mut history = History::default();
     history.write(JOB, Some(job(json!({})))).unwrap();
     history.write(POD, Some(pod("Running", true, false))).unwrap();
-    assert!(history.audit.unsettled().unwrap().contains("Job j has not ended"));
+    assert!(history.audit.pending_work().unwrap().contains("Job j has not finished"));
     history.write(POD, Some(pod("Succeeded", true, false))).unwrap();
     history.write(JOB, Some(job(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}})))).unwrap();
     history.write(POD, Some(pod("Succeeded", false, false))).unwrap();
     let done = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
     history.write(JOB, Some(job(done))).unwrap();
-    assert_eq!(history.audit.unsettled(), None);
-    assert_eq!(history.audit.settle(&["pod_c_0".into()], &[]), Ok(()));
-    let twice = history.audit.settle(&["pod_c_0".into(), "pod_c_0".into()], &[]).unwrap_err();
-    assert_eq!(twice.law, "no attempt starts twice");
-    let stray = history.audit.settle(&[], &["pod_c_0".into()]).unwrap_err();
-    assert_eq!(stray.law, "nothing runs without a Pod");
+    assert_eq!(history.audit.pending_work(), None);
+    assert_eq!(history.audit.check_final_state(&["pod_c_0".into()], &[]), Ok(()));
+    let twice = history.audit.check_final_state(&["pod_c_0".into(), "pod_c_0".into()], &[]).unwrap_err();
+    assert_eq!(twice.invariant, "no attempt starts twice");
+    let stray = history.audit.check_final_state(&[], &["pod_c_0".into()]).unwrap_err();
+    assert_eq!(stray.invariant, "nothing runs without a Pod");
     history.audit.jobs.get_mut("job").unwrap().succeeded = 2;
-    assert_eq!(history.audit.settle(&[], &[]).unwrap_err().law, "counters are the truth");
+    assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes");
 }
 
-/// What somebody takes from a Job while it is noted counts once, whoever has it in the end.
+/// A Pod that is detached from its Job while in an uncounted list counts once.
 #[test]
-fn a_noted_pod_counts_once_whoever_has_it() {
+fn recorded_pod_counts_once_despite_owner_changes() {
     let without_owner = |phase: &str| {
         let mut pod = pod(phase, false, false);
         pod["metadata"]["ownerReferences"] = json!([]);
         (POD, Some(pod))
     };
     let status = |status: Value| (JOB, Some(job(status)));
-    let noted = || status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}));
-    let begun = [status(json!({})), (POD, Some(pod("Succeeded", true, false))), noted()];
-    let (tracked, freed) = ((POD, Some(pod("Succeeded", true, false))), (POD, Some(pod("Succeeded", false, false))));
+    let recorded = || status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}));
+    let initial_steps = [status(json!({})), (POD, Some(pod("Succeeded", true, false))), recorded()];
+    let (tracked, untracked) = ((POD, Some(pod("Succeeded", true, false))), (POD, Some(pod("Succeeded", false, false))));
     let released = vec![without_owner("Succeeded")];
-    let adopted_again = vec![freed.clone(), without_owner("Succeeded"), tracked, freed];
+    let adopted_again = vec![untracked.clone(), without_owner("Succeeded"), tracked, untracked];
     let done = json!({"succeeded": 1, "completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
-    for (number, hands) in [released, adopted_again].into_iter().enumerate() {
+    for (number, ownership_changes) in [released, adopted_again].into_iter().enumerate() {
         let mut history = History::default();
-        for (key, value) in begun.iter().cloned().chain(hands).chain([status(done.clone())]) {
+        for (key, value) in initial_steps.iter().cloned().chain(ownership_changes).chain([status(done.clone())]) {
             history.write(key, value).unwrap_or_else(|violation| panic!("case {number}: {violation:?}"));
         }
-        assert_eq!(history.audit.settle(&[], &[]), Ok(()), "case {number}");
+        assert_eq!(history.audit.check_final_state(&[], &[]), Ok(()), "case {number}");
         history.audit.jobs.get_mut("job").unwrap().succeeded = 2;
-        assert_eq!(history.audit.settle(&[], &[]).unwrap_err().law, "counters are the truth", "case {number}");
+        assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes", "case {number}");
     }
 }
 
-/// A status write that is already on its way may note a Pod that a user has since taken from the Job.
+/// An in-flight status write may record a Pod that a user has since detached from the Job.
 #[test]
-fn a_pod_taken_from_its_job_counts_exactly_if_it_is_noted_later() {
+fn detached_pod_counts_only_if_recorded_later() {
     for (phase, list) in [("Failed", "failed"), ("Succeeded", "succeeded")] {
         let ownerless = |tracked| {
             let mut pod = pod(phase, tracked, true);
@@ -206,29 +204,29 @@ fn a_pod_taken_from_its_job_counts_exactly_if_it_is_noted_later() {
             Some(pod)
         };
         let (orphaned, released) = ([ownerless(true), None], [ownerless(false), None]);
-        for (changes, is_noted) in [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)] {
+        for (changes, is_recorded) in [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)] {
             let mut history = History::default();
             history.write(JOB, Some(job(json!({})))).unwrap();
             history.write(POD, Some(pod(phase, true, true))).unwrap();
             changes.iter().for_each(|change| history.write(POD, change.clone()).unwrap());
-            if is_noted {
+            if is_recorded {
                 history.write(JOB, Some(job(json!({"uncountedTerminatedPods": {list: ["pod"]}})))).unwrap();
             }
-            let end = json!({list: i64::from(is_noted), "conditions": conditions(&["FailureTarget", "Failed"])});
+            let end = json!({list: i64::from(is_recorded), "conditions": conditions(&["FailureTarget", "Failed"])});
             history.write(JOB, Some(job(end))).unwrap();
-            assert_eq!(history.audit.settle(&[], &[]), Ok(()), "{phase}, noted: {is_noted}");
+            assert_eq!(history.audit.check_final_state(&[], &[]), Ok(()), "{phase}, recorded: {is_recorded}");
             let record = history.audit.jobs.get_mut("job").unwrap();
             let counter = if list == "failed" { &mut record.failed } else { &mut record.succeeded };
-            *counter = i64::from(!is_noted);
-            assert_eq!(history.audit.settle(&[], &[]).unwrap_err().law, "counters are the truth", "{phase}, noted: {is_noted}");
+            *counter = i64::from(!is_recorded);
+            assert_eq!(history.audit.check_final_state(&[], &[]).unwrap_err().invariant, "counters match Pod outcomes", "{phase}, recorded: {is_recorded}");
         }
     }
 }
 
 /// No sync can have seen this outcome on a Pod of the Job, however long it was delayed.
 #[test]
-fn the_outcome_of_a_pod_that_was_released_while_active_never_counts() {
-    let miscounted = Some("counters are the truth");
+fn outcome_of_pod_released_while_active_never_counts() {
+    let miscounted = Some("counters match Pod outcomes");
     for (phase, list, interim, expected) in [
         ("Succeeded", "succeeded", &[][..], miscounted),
         ("Failed", "failed", &[][..], miscounted),
@@ -242,10 +240,10 @@ fn the_outcome_of_a_pod_that_was_released_while_active_never_counts() {
             released["metadata"]["ownerReferences"] = json!([]);
             history.write(POD, Some(released)).unwrap();
         }
-        let noted = json!({"uncountedTerminatedPods": {list: ["pod"]}, "conditions": conditions(interim)});
-        history.write(JOB, Some(job(noted))).unwrap();
+        let recorded = json!({"uncountedTerminatedPods": {list: ["pod"]}, "conditions": conditions(interim)});
+        history.write(JOB, Some(job(recorded))).unwrap();
         history.write(JOB, Some(job(json!({list: 1, "conditions": conditions(&["FailureTarget", "Failed"])})))).unwrap();
-        assert_eq!(history.audit.settle(&[], &[]).err().map(|violation| violation.law), expected, "{phase}");
+        assert_eq!(history.audit.check_final_state(&[], &[]).err().map(|violation| violation.invariant), expected, "{phase}");
     }
 }
 
@@ -259,48 +257,48 @@ fn indexed(completions: u64, status: Value) -> (&'static str, Option<Value>) {
     )
 }
 
-fn of_index(phase: &str, index: u64) -> (&'static str, Option<Value>) {
+fn indexed_pod(phase: &str, index: u64) -> (&'static str, Option<Value>) {
     let mut pod = pod(phase, true, false);
     pod["metadata"]["annotations"] = json!({"batch.kubernetes.io/job-completion-index": index.to_string()});
     (POD, Some(pod))
 }
 
 #[test]
-fn histories_of_indexes() {
+fn detects_index_violations() {
     let status = |succeeded: u64, completed: &str, failed: &str| json!({"succeeded": succeeded, "completedIndexes": completed, "failedIndexes": failed});
-    let begun = || vec![indexed(3, json!({})), of_index("Running", 0), of_index("Succeeded", 0)];
-    let with = |more: Vec<(&'static str, Option<Value>)>| begun().into_iter().chain(more).collect::<Vec<_>>();
+    let initial_steps = || vec![indexed(3, json!({})), indexed_pod("Running", 0), indexed_pod("Succeeded", 0)];
+    let with = |extra: Vec<(&'static str, Option<Value>)>| initial_steps().into_iter().chain(extra).collect::<Vec<_>>();
     let cases = [
         (with(vec![indexed(3, status(1, "0", ""))]), None),
         (with(vec![indexed(3, status(2, "0", ""))]), Some("one counted success per index")),
         (with(vec![indexed(3, status(1, "1", ""))]), Some("an index is completed by a Pod that succeeded")),
-        (with(vec![indexed(3, status(0, "", "1"))]), Some("an index is given up for a Pod that failed")),
-        (with(vec![indexed(3, status(1, "0", "0"))]), Some("an index is completed or failed")),
-        (with(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]), Some("what was reached stays")),
-        // Fewer are wanted now.
+        (with(vec![indexed(3, status(0, "", "1"))]), Some("a failed index has a failed Pod")),
+        (with(vec![indexed(3, status(1, "0", "0"))]), Some("no index is both completed and failed")),
+        (with(vec![indexed(3, status(1, "0", "")), indexed(3, status(0, "", ""))]), Some("finished indexes stay finished")),
+        // The Job is scaled down.
         (with(vec![indexed(3, status(1, "0", "")), indexed(0, status(1, "0", "")), indexed(0, status(0, "", ""))]), None),
         (with(vec![(POD, Some(pod("Succeeded", false, false)))]), None),
         (
             vec![
                 indexed(3, json!({})),
-                of_index("Succeeded", 0),
+                indexed_pod("Succeeded", 0),
                 (POD, {
-                    let mut freed = of_index("Succeeded", 0).1.unwrap();
-                    freed["metadata"]["finalizers"] = json!([]);
-                    Some(freed)
+                    let mut untracked = indexed_pod("Succeeded", 0).1.unwrap();
+                    untracked["metadata"]["finalizers"] = json!([]);
+                    Some(untracked)
                 }),
             ],
-            Some("a Pod is noted before it is freed"),
+            Some("a Pod is recorded before finalizer removal"),
         ),
         (vec![(JOB, Some(job(json!({"completedIndexes": "0"}))))], Some("only Indexed Jobs have indexes")),
     ];
-    for (number, (steps, law)) in cases.into_iter().enumerate() {
-        assert_eq!(History::of(&steps), law, "case {number}");
+    for (number, (steps, invariant)) in cases.into_iter().enumerate() {
+        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
 #[test]
-fn histories_of_schedules_and_managers() {
+fn detects_schedule_ttl_and_managed_by_violations() {
     let cron_job = |policy: &str, last: &str| {
         (
             CRON_JOB,
@@ -309,56 +307,56 @@ fn histories_of_schedules_and_managers() {
             ),
         )
     };
-    let child = |key: &'static str, planned: &str, ended: bool| {
+    let child = |key: &'static str, scheduled_time: &str, finished: bool| {
         let status =
-            if ended { json!({"completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])}) } else { json!({}) };
+            if finished { json!({"completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])}) } else { json!({}) };
         let mut job = job(status);
         job["metadata"]["uid"] = json!(key);
         job["spec"]["completions"] = json!(0);
-        job["metadata"]["annotations"] = json!({"batch.kubernetes.io/cronjob-scheduled-timestamp": planned});
+        job["metadata"]["annotations"] = json!({"batch.kubernetes.io/cronjob-scheduled-timestamp": scheduled_time});
         job["metadata"]["ownerReferences"] = json!([{"kind": "CronJob", "uid": "cron", "controller": true}]);
         (key, Some(job))
     };
-    const ONE: &str = "/batch/jobs/default/c-1";
-    const TWO: &str = "/batch/jobs/default/c-2";
-    let deleted = |ttl: Option<i64>, at: &str| {
+    const FIRST_JOB: &str = "/batch/jobs/default/c-1";
+    const SECOND_JOB: &str = "/batch/jobs/default/c-2";
+    let deleted = |ttl: Option<i64>, timestamp: &str| {
         let mut job = job(json!({}));
         job["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
-        job["metadata"]["deletionTimestamp"] = json!(at);
+        job["metadata"]["deletionTimestamp"] = json!(timestamp);
         job["spec"]["ttlSecondsAfterFinished"] = json!(ttl);
         job["spec"]["completions"] = json!(0);
         job["status"] = json!({"completionTime": "t", "conditions": conditions(&["SuccessCriteriaMet", "Complete"])});
         job["status"]["conditions"][1]["lastTransitionTime"] = json!("2026-01-01T00:00:00Z");
         (JOB, Some(job))
     };
-    let foreign = |status: Value| {
+    let external = |status: Value| {
         let mut job = job(status);
         job["spec"]["managedBy"] = json!("example.com/other");
         (JOB, Some(job))
     };
     let cases = [
-        (vec![cron_job("Forbid", "a"), child(ONE, "1", true), child(TWO, "2", false)], None),
-        (vec![cron_job("Allow", "a"), child(ONE, "1", false), child(TWO, "2", false)], None),
-        (vec![cron_job("Forbid", "a"), child(ONE, "1", false), child(TWO, "2", false)], Some("no two at a time")),
-        (vec![cron_job("Replace", "a"), child(ONE, "1", false), child(TWO, "2", false)], Some("no two at a time")),
-        (vec![cron_job("Allow", "a"), child(ONE, "1", true), child(TWO, "1", false)], Some("a planned time runs once")),
-        (vec![cron_job("Allow", "b"), cron_job("Allow", "a")], Some("the last planned time never goes back")),
+        (vec![cron_job("Forbid", "a"), child(FIRST_JOB, "1", true), child(SECOND_JOB, "2", false)], None),
+        (vec![cron_job("Allow", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], None),
+        (vec![cron_job("Forbid", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], Some("concurrencyPolicy is respected")),
+        (vec![cron_job("Replace", "a"), child(FIRST_JOB, "1", false), child(SECOND_JOB, "2", false)], Some("concurrencyPolicy is respected")),
+        (vec![cron_job("Allow", "a"), child(FIRST_JOB, "1", true), child(SECOND_JOB, "1", false)], Some("a scheduled time runs once")),
+        (vec![cron_job("Allow", "b"), cron_job("Allow", "a")], Some("lastScheduleTime never decreases")),
         (vec![deleted(Some(10), "2026-01-01T00:00:10Z")], None),
         (vec![deleted(Some(10), "2026-01-01T00:00:09Z")], Some("a Job is deleted only by its user or its TTL")),
         (vec![deleted(Some(0), "2026-01-01T00:00:03Z")], None),
         (vec![deleted(Some(0), "2026-01-01T00:00:02Z")], Some("a Job is deleted only by its user or its TTL")),
         (vec![deleted(None, "2026-01-01T00:00:10Z")], Some("a Job is deleted only by its user or its TTL")),
-        (vec![foreign(json!({}))], None),
-        (vec![foreign(json!({"active": 1}))], Some("Jobs of other managers are left alone")),
-        (vec![foreign(json!({})), (POD, Some(pod("Pending", true, false)))], Some("Jobs of other managers are left alone")),
+        (vec![external(json!({}))], None),
+        (vec![external(json!({"active": 1}))], Some("externally managed Jobs are not reconciled")),
+        (vec![external(json!({})), (POD, Some(pod("Pending", true, false)))], Some("externally managed Jobs are not reconciled")),
     ];
-    for (number, (steps, law)) in cases.into_iter().enumerate() {
-        assert_eq!(History::of(&steps), law, "case {number}");
+    for (number, (steps, invariant)) in cases.into_iter().enumerate() {
+        assert_eq!(History::violated_invariant(&steps), invariant, "case {number}");
     }
 }
 
 #[test]
-fn ignored_failures_need_no_note() {
+fn ignored_failures_need_not_be_recorded() {
     let with_rule = |action: &str| {
         let rules = json!([{"action": action, "onExitCodes": {"operator": "In", "values": [4]}}]);
         (
@@ -373,11 +371,11 @@ fn ignored_failures_need_no_note() {
         pod["status"]["containerStatuses"] = json!([{"state": {"terminated": {"exitCode": code}}}]);
         (POD, Some(pod))
     };
-    for (action, code, law) in [
+    for (action, code, invariant) in [
         ("Ignore", 4, None),
-        ("Ignore", 5, Some("a Pod is noted before it is freed")),
-        ("Count", 4, Some("a Pod is noted before it is freed")),
+        ("Ignore", 5, Some("a Pod is recorded before finalizer removal")),
+        ("Count", 4, Some("a Pod is recorded before finalizer removal")),
     ] {
-        assert_eq!(History::of(&[with_rule(action), failed(true, code), failed(false, code)]), law, "{action} {code}");
+        assert_eq!(History::violated_invariant(&[with_rule(action), failed(true, code), failed(false, code)]), invariant, "{action} {code}");
     }
 }

@@ -1,17 +1,17 @@
-//! Jobs and CronJobs of every accepted shape, with the scripts of their containers.
-//!
-//! In: the seed. Out: manifests. Never: one that the API refuses, or that could not end.
+//! Generates random Jobs and CronJobs with scripts for their containers. Every manifest is valid
+//! and can finish.
 
 use serde_json::{Value, json};
 
 use super::{PlannedCronJob, PlannedJob};
 use crate::{fixture::IMAGE, host::Script, random::Random};
 
-/// Exit codes that rules of failure policies name; the scripts end with some of 0, 2, 4 to 10, 137, 139.
+/// Actions and exit codes for failure policy rules. Scripted containers exit with 0, 2, 4 to 10,
+/// 137 or 139.
 const RULES: [(&str, i64); 6] = [("Ignore", 4), ("Ignore", 137), ("FailJob", 6), ("FailIndex", 7), ("Count", 8), ("Count", 139)];
 
 pub fn job(seed: u64, number: u64) -> PlannedJob {
-    let mut random = Random::of(seed, "job", number);
+    let mut random = Random::new(seed, "job", number);
     let (name, container) = (format!("job-{number}"), format!("work-{number}"));
     let mut spec = json!({"template": template(&mut random, &container)});
     let mut annotations = json!({});
@@ -25,15 +25,15 @@ pub fn job(seed: u64, number: u64) -> PlannedJob {
         }
         // A work queue.
         2 => spec["parallelism"] = json!(random.between(2, 4)),
-        _ => indexed(&mut random, &mut spec),
+        _ => make_indexed(&mut random, &mut spec),
     }
     if spec["backoffLimitPerIndex"].is_null() || random.chance(300) {
-        // The default of 6 retries takes its time, with fewer more happens.
+        // The default of 6 retries would spend most of the run in backoff.
         spec["backoffLimit"] = json!(random.pick(&[0, 1, 2, 3]));
     }
     if spec["template"]["spec"]["restartPolicy"] == "Never" && random.chance(300) {
-        failure_policy(&mut random, &mut spec);
-        // Ignored failures lengthen the delay without an end in sight.
+        add_failure_policy(&mut random, &mut spec);
+        // Ignored failures keep increasing the backoff, so cap it.
         annotations["piecework.dev/backoff-cap"] = json!("20s");
     } else if random.chance(300) {
         spec["podReplacementPolicy"] = json!(random.pick(&["Failed", "TerminatingOrFailed"]));
@@ -65,7 +65,7 @@ pub fn job(seed: u64, number: u64) -> PlannedJob {
 }
 
 pub fn cron_job(seed: u64, number: u64) -> PlannedCronJob {
-    let mut random = Random::of(seed, "cron job", number);
+    let mut random = Random::new(seed, "cron job", number);
     let (name, container) = (format!("cron-{number}"), format!("tick-{number}"));
     let job = json!({"template": template(&mut random, &container), "backoffLimit": random.pick(&[0, 1])});
     let script = script(&mut random, &job);
@@ -96,7 +96,7 @@ fn template(random: &mut Random, container: &str) -> Value {
         spec["activeDeadlineSeconds"] = json!(random.between(1, 20));
     }
     if random.chance(500) {
-        // Leaves a lost node sooner than after five minutes.
+        // Evict from a lost node sooner than the default of five minutes.
         let seconds = random.pick(&[0, 5, 40]);
         let tolerates = |key: &str| json!({"key": format!("node.kubernetes.io/{key}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds});
         spec["tolerations"] = json!([tolerates("not-ready"), tolerates("unreachable")]);
@@ -104,13 +104,13 @@ fn template(random: &mut Random, container: &str) -> Value {
     json!({ "spec": spec })
 }
 
-fn indexed(random: &mut Random, spec: &mut Value) {
+fn make_indexed(random: &mut Random, spec: &mut Value) {
     let completions = random.between(1, 6);
     spec["completionMode"] = json!("Indexed");
     spec["completions"] = json!(completions);
     spec["parallelism"] = json!(if random.chance(400) { completions } else { random.between(1, 4) });
     if random.chance(500) {
-        // A limit per index would let `OnFailure` restart for ever.
+        // With a per-index limit, `OnFailure` would restart forever.
         spec["template"]["spec"]["restartPolicy"] = json!("Never");
         spec["backoffLimitPerIndex"] = json!(random.between(0, 2));
         if random.chance(300) {
@@ -129,7 +129,7 @@ fn indexed(random: &mut Random, spec: &mut Value) {
     }
 }
 
-fn failure_policy(random: &mut Random, spec: &mut Value) {
+fn add_failure_policy(random: &mut Random, spec: &mut Value) {
     let per_index = !spec["backoffLimitPerIndex"].is_null();
     let mut rules = Vec::new();
     if random.chance(500) {
@@ -152,8 +152,8 @@ fn failure_policy(random: &mut Random, spec: &mut Value) {
 fn script(random: &mut Random, spec: &Value) -> Script {
     let endless = spec["template"]["spec"]["restartPolicy"] == "OnFailure" && !spec["backoffLimitPerIndex"].is_null();
     Script {
-        failing: random.pick(if endless { &[0, 200][..] } else { &[0, 0, 200, 500, 1000] }),
-        milliseconds: random.pick(&[vec![0], vec![0, 200, 1500], vec![3000], vec![500, 5000, 20_000], vec![45_000]]),
-        stubborn: random.chance(150),
+        failures_per_thousand: random.pick(if endless { &[0, 200][..] } else { &[0, 0, 200, 500, 1000] }),
+        run_times_ms: random.pick(&[vec![0], vec![0, 200, 1500], vec![3000], vec![500, 5000, 20_000], vec![45_000]]),
+        ignores_sigterm: random.chance(150),
     }
 }

@@ -1,7 +1,5 @@
-//! What users, faults and administrators do, and when.
-//!
-//! In: the seed. Out: Jobs and CronJobs, and a timeline of actions. Never: a Job that could not end once faults have ended (see `heal` of
-//! the simulation).
+//! Generates a seed's Jobs, CronJobs and timeline of user actions and faults. Every Job can finish
+//! once the simulation has healed the cluster.
 
 mod generators;
 
@@ -9,49 +7,52 @@ use serde_json::{Value, json};
 
 use crate::{cluster::Component, host::Script, random::Random};
 
-/// Time in which users and faults act, in milliseconds.
+/// The range of the chaos phase's duration, in milliseconds.
 const CHAOS_MILLISECONDS: (u64, u64) = (15_000, 90_000);
-/// The same where nodes are lost, which takes longer to be noticed.
+/// The longer range for runs with node loss, which takes time to detect.
 const CHAOS_WITH_LOSS_MILLISECONDS: (u64, u64) = (100_000, 420_000);
 
+/// A user action or a cluster-level fault.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     CreateJob(usize),
     CreateCronJob(usize),
-    /// With propagation policy.
+    /// Deletes a Job with the given propagation policy.
     DeleteJob(usize, &'static str),
     /// A merge patch of the Job's spec.
-    ChangeJob(usize, Value),
-    /// What happens to a Pod of the Job, chosen by the number.
+    PatchJob(usize, Value),
+    /// Changes the Job's Pod that `choice` selects.
     Pod {
         job: usize,
         choice: u64,
         change: PodChange,
     },
     Crash(Component),
-    /// Whatever is down comes back.
+    /// Starts the component if it is down.
     Restart(Component),
-    /// The component neither hears nor is heard.
-    CutOff(Component),
+    /// Disconnects the component from the network.
+    Partition(Component),
     Reconnect(Component),
-    /// The machine of this node.
-    ResetMachine(usize),
-    /// Seconds; back when negative.
-    Leap(i64),
+    /// Resets the host of the given node.
+    ResetHost(usize),
+    /// Moves the clock by this many seconds, backward if negative.
+    ClockJump(i64),
 }
 
+/// A user's change to one Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PodChange {
-    /// With a grace period or the Pod's own.
+    /// Deletes the Pod, optionally overriding its grace period.
     Delete(Option<u64>),
-    /// Condition DisruptionTarget, then a deletion, as an eviction does.
+    /// Adds the DisruptionTarget condition and deletes the Pod, like an eviction.
     Disrupt,
-    /// Its controller reference is taken away.
-    TakeOwner,
-    /// The labels by which the Job selects it are taken away.
+    /// Removes the controller reference.
+    RemoveOwner,
+    /// Removes the labels that the Job selects.
     Relabel,
 }
 
+/// A generated Job and the script of its container.
 pub struct PlannedJob {
     pub name: String,
     pub manifest: Value,
@@ -60,26 +61,27 @@ pub struct PlannedJob {
 }
 
 impl PlannedJob {
-    /// Its containers would be started for ever if its Job did not put an end to it.
-    fn endless(&self) -> bool {
-        self.script.failing == 1000 && self.manifest["spec"]["template"]["spec"]["restartPolicy"] == "OnFailure"
+    /// Returns whether the containers would restart forever unless the Job stopped them.
+    fn restarts_forever(&self) -> bool {
+        self.script.failures_per_thousand == 1000 && self.manifest["spec"]["template"]["spec"]["restartPolicy"] == "OnFailure"
     }
 
-    /// Its failure policy may ignore the end of every Pod: each runs into its own deadline, and is killed. Only a deadline of the Job ends
-    /// that.
-    pub fn forgives_for_ever(&self) -> bool {
+    /// Returns whether the failure policy may ignore every Pod, each killed by its own deadline.
+    /// Only a Job deadline ends that cycle.
+    pub fn may_retry_forever(&self) -> bool {
         let spec = &self.manifest["spec"];
         let ignores = |rule: &Value| rule["action"] == "Ignore";
         !spec["template"]["spec"]["activeDeadlineSeconds"].is_null()
             && spec["podFailurePolicy"]["rules"].as_array().is_some_and(|rules| rules.iter().any(ignores))
     }
 
-    fn elastic(&self) -> bool {
+    fn is_elastic(&self) -> bool {
         let spec = &self.manifest["spec"];
         spec["completionMode"] == "Indexed" && spec["completions"] == spec["parallelism"]
     }
 }
 
+/// A generated CronJob and the script of its container.
 pub struct PlannedCronJob {
     pub name: String,
     pub manifest: Value,
@@ -87,53 +89,55 @@ pub struct PlannedCronJob {
     pub script: Script,
 }
 
+/// The objects and actions generated from one seed.
 pub struct Workload {
     pub jobs: Vec<PlannedJob>,
     pub cron_jobs: Vec<PlannedCronJob>,
-    /// Milliseconds since the start, and what is done; in order.
+    /// Actions sorted by their time in milliseconds since the start.
     pub timeline: Vec<(u64, Action)>,
-    pub chaos: u64,
+    pub chaos_ms: u64,
 }
 
 impl Workload {
     pub fn new(seed: u64, nodes: usize, controllers: usize) -> Self {
-        let mut random = Random::of(seed, "workload", 0);
+        let mut random = Random::new(seed, "workload", 0);
         let (shortest, longest) = if nodes > 1 { CHAOS_WITH_LOSS_MILLISECONDS } else { CHAOS_MILLISECONDS };
-        let chaos = random.between(shortest, longest);
+        let chaos_ms = random.between(shortest, longest);
         let jobs: Vec<PlannedJob> = (0..random.between(1, 4)).map(|number| generators::job(seed, number)).collect();
         let cron_jobs: Vec<PlannedCronJob> = (0..random.pick(&[0, 0, 0, 1])).map(|number| generators::cron_job(seed, number)).collect();
         let mut timeline = Vec::new();
         for (index, job) in jobs.iter().enumerate() {
-            life(&mut random, index, job, chaos, &mut timeline);
+            plan_job_actions(&mut random, index, job, chaos_ms, &mut timeline);
         }
         for index in 0..cron_jobs.len() {
-            timeline.push((random.between(0, chaos / 2), Action::CreateCronJob(index)));
+            timeline.push((random.between(0, chaos_ms / 2), Action::CreateCronJob(index)));
         }
-        trouble(seed, chaos, nodes, controllers, &mut timeline);
-        timeline.sort_by_key(|(at, _)| *at);
-        Workload { jobs, cron_jobs, timeline, chaos }
+        plan_faults(seed, chaos_ms, nodes, controllers, &mut timeline);
+        timeline.sort_by_key(|(time, _)| *time);
+        Workload { jobs, cron_jobs, timeline, chaos_ms }
     }
 }
 
-/// One Job: created, changed, perhaps deleted, its Pods meddled with.
-fn life(random: &mut Random, index: usize, job: &PlannedJob, chaos: u64, timeline: &mut Vec<(u64, Action)>) {
-    let created = random.between(0, chaos / 2);
+/// Plans the creation, updates and possible deletion of one Job, and changes to its Pods.
+fn plan_job_actions(random: &mut Random, index: usize, job: &PlannedJob, chaos_ms: u64, timeline: &mut Vec<(u64, Action)>) {
+    let created = random.between(0, chaos_ms / 2);
     timeline.push((created, Action::CreateJob(index)));
-    let later = |random: &mut Random| random.between(created, chaos);
+    let later = |random: &mut Random| random.between(created, chaos_ms);
     if random.chance(250) {
-        let at = later(random);
-        // Orphans that always fail and restart would keep their place on the node for ever.
-        let policy = random.pick(if job.endless() { &["Background", "Foreground"][..] } else { &["Background", "Foreground", "Orphan"] });
-        timeline.push((at, Action::DeleteJob(index, policy)));
+        let time = later(random);
+        // Orphans that restart forever would never free their node capacity.
+        let policy = random.pick(if job.restarts_forever() { &["Background", "Foreground"][..] } else { &["Background", "Foreground", "Orphan"] });
+        timeline.push((time, Action::DeleteJob(index, policy)));
         if random.chance(500) {
-            // The name is used again, while the old one may still be on its way out. A manual selector finds the orphans.
-            timeline.push((random.between(at, chaos), Action::CreateJob(index)));
+            // Reuse the name while the old Job may still be terminating. A manual selector adopts
+            // the orphans.
+            timeline.push((random.between(time, chaos_ms), Action::CreateJob(index)));
         }
     }
-    let mut change = |random: &mut Random, spec: Value| timeline.push((later(random), Action::ChangeJob(index, spec)));
+    let mut change = |random: &mut Random, spec: Value| timeline.push((later(random), Action::PatchJob(index, spec)));
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let number = random.between(0, 5);
-        change(random, if job.elastic() { json!({"parallelism": number, "completions": number}) } else { json!({"parallelism": number}) });
+        change(random, if job.is_elastic() { json!({"parallelism": number, "completions": number}) } else { json!({"parallelism": number}) });
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2, 4]) {
         let suspend = random.chance(600);
@@ -147,62 +151,64 @@ fn life(random: &mut Random, index: usize, job: &PlannedJob, chaos: u64, timelin
         let (deadline, limit) = (random.pick(&[None, Some(1), Some(90)]), random.between(0, 4));
         change(random, json!({"activeDeadlineSeconds": deadline, "backoffLimit": limit}));
     }
-    let mut meddle =
+    let mut change_pod =
         |random: &mut Random, change: PodChange| timeline.push((later(random), Action::Pod { job: index, choice: random.next(), change }));
     for _ in 0..random.pick(&[0, 0, 1, 3]) {
         let grace = random.pick(&[None, Some(0), Some(1)]);
-        meddle(random, PodChange::Delete(grace));
+        change_pod(random, PodChange::Delete(grace));
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
-        meddle(random, PodChange::Disrupt);
+        change_pod(random, PodChange::Disrupt);
     }
-    // Nobody ends the containers of a Pod that is left alone; what restarts for ever would keep its place on the node.
-    if random.chance(100) && !job.endless() {
-        meddle(random, PodChange::TakeOwner);
+    // Nothing stops a detached Pod, so one that restarts forever would never free its node
+    // capacity.
+    if random.chance(100) && !job.restarts_forever() {
+        change_pod(random, PodChange::RemoveOwner);
     }
-    if random.chance(60) && !job.endless() {
-        meddle(random, PodChange::Relabel);
+    if random.chance(60) && !job.restarts_forever() {
+        change_pod(random, PodChange::Relabel);
     }
 }
 
-/// Crashes, cut lines, machines that are reset, clocks that jump.
-fn trouble(seed: u64, chaos: u64, nodes: usize, controllers: usize, timeline: &mut Vec<(u64, Action)>) {
-    let mut random = Random::of(seed, "crashes", 0);
+/// Plans crashes, partitions, host resets and clock jumps.
+fn plan_faults(seed: u64, chaos_ms: u64, nodes: usize, controllers: usize, timeline: &mut Vec<(u64, Action)>) {
+    let mut random = Random::new(seed, "crashes", 0);
     let mut components = vec![Component::Server];
     components.extend((0..controllers).map(Component::Controllers));
     components.extend((0..nodes).map(Component::Agent));
     for component in components {
         for _ in 0..random.pick(&[0, 0, 1, 2, 4]) {
-            let at = random.between(0, chaos);
-            timeline.push((at, Action::Crash(component)));
-            timeline.push((at + random.pick(&[10, 500, 3000, 30_000]), Action::Restart(component)));
+            let time = random.between(0, chaos_ms);
+            timeline.push((time, Action::Crash(component)));
+            timeline.push((time + random.pick(&[10, 500, 3000, 30_000]), Action::Restart(component)));
         }
         if component != Component::Server && random.chance(150) {
-            let at = random.between(0, chaos);
-            timeline.push((at, Action::CutOff(component)));
-            timeline.push((at + random.pick(&[100, 4000, 12_000, 60_000]), Action::Reconnect(component)));
+            let time = random.between(0, chaos_ms);
+            timeline.push((time, Action::Partition(component)));
+            timeline.push((time + random.pick(&[100, 4000, 12_000, 60_000]), Action::Reconnect(component)));
         }
     }
     for node in 0..nodes {
-        // Lost for long: by a crash, or because its line is cut; its machine goes on, or loses all containers meanwhile.
+        // A long node outage, caused by a crash or a partition. The host may also be reset during
+        // it.
         if nodes > 1 && random.chance(400) {
-            let at = random.between(0, chaos / 2);
-            let back = at + random.between(40_000, 400_000);
-            let node_ = Component::Agent(node);
-            let (lost, returned) =
-                random.pick(&[(Action::Crash(node_), Action::Restart(node_)), (Action::CutOff(node_), Action::Reconnect(node_))]);
-            timeline.push((at, lost));
-            timeline.push((back, returned));
+            let time = random.between(0, chaos_ms / 2);
+            let recovery_time = time + random.between(40_000, 400_000);
+            let agent = Component::Agent(node);
+            let (failure, recovery) =
+                random.pick(&[(Action::Crash(agent), Action::Restart(agent)), (Action::Partition(agent), Action::Reconnect(agent))]);
+            timeline.push((time, failure));
+            timeline.push((recovery_time, recovery));
             if random.chance(400) {
-                timeline.push((random.between(at, back), Action::ResetMachine(node)));
+                timeline.push((random.between(time, recovery_time), Action::ResetHost(node)));
             }
         }
         if random.chance(100) {
-            timeline.push((random.between(0, chaos), Action::ResetMachine(node)));
+            timeline.push((random.between(0, chaos_ms), Action::ResetHost(node)));
         }
     }
     for _ in 0..random.pick(&[0, 0, 0, 1, 2]) {
         let seconds = i64::try_from(random.between(1, 120)).unwrap_or(1);
-        timeline.push((random.between(0, chaos), Action::Leap(if random.chance(250) { -seconds } else { seconds })));
+        timeline.push((random.between(0, chaos_ms), Action::ClockJump(if random.chance(250) { -seconds } else { seconds })));
     }
 }

@@ -1,24 +1,23 @@
-//! LimitRange: what containers get that say nothing, and which amounts are too small or too large.
+//! LimitRange admission: default container resources and minimum, maximum and ratio constraints.
 //!
-//! In: the LimitRanges of the namespace, a new Pod or claim. Out: the Pod completed; sentences for a 403. Never: a change of an amount that
-//! was given.
+//! Defaults only fill in missing amounts. Violations are returned as messages for a 403 response.
 
 use super::{
     pod_resources::{Amounts, amounts, effective},
-    quota::print,
+    quota::format_amount,
 };
 use crate::{kind::Kind, quantity::Quantity};
 use piecework_json::{Text, Value, json};
 
-/// Tells what was filled in.
+/// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-fn items<'a>(ranges: &'a [&Value], of_type: &'a str) -> impl Iterator<Item = &'a Value> {
-    ranges.iter().flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten()).filter(move |item| item["type"] == of_type)
+fn items<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<Item = &'a Value> {
+    ranges.iter().flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten()).filter(move |item| item["type"] == limit_type)
 }
 
 /// Fills in the default requests and limits of the Pod's containers.
-pub fn complete(ranges: &[&Value], pod: &mut Value) {
+pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
     let (mut limits, mut requests) = (Vec::new(), Vec::new());
     for item in items(ranges, "Container") {
         for (list, field) in [(&mut limits, "default"), (&mut requests, "defaultRequest")] {
@@ -29,13 +28,13 @@ pub fn complete(ranges: &[&Value], pod: &mut Value) {
         return;
     }
     let mut notes = Vec::new();
-    for (field, word) in [("containers", "container"), ("initContainers", "init container")] {
+    for (field, container_type) in [("containers", "container"), ("initContainers", "init container")] {
         for container in pod["spec"].get_mut(field).and_then(Value::as_array_mut).into_iter().flatten().filter(|c| c.is_object()) {
             let name = container["name"].as_str().unwrap_or_default().to_owned();
             for (list, defaults) in [("request", &requests), ("limit", &limits)] {
-                let set = fill(container, &format!("{list}s"), defaults);
+                let set = fill_missing(container, &format!("{list}s"), defaults);
                 if !set.is_empty() {
-                    notes.push(format!("{} {list} for {word} {name}", set.join(", ")));
+                    notes.push(format!("{} {list} for {container_type} {name}", set.join(", ")));
                 }
             }
         }
@@ -45,8 +44,8 @@ pub fn complete(ranges: &[&Value], pod: &mut Value) {
     }
 }
 
-/// Sets what is absent; the names of what was set.
-fn fill(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -> Vec<Text> {
+/// Sets missing resources to their defaults and returns their names, sorted.
+fn fill_missing(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -> Vec<Text> {
     let mut set = Vec::new();
     for (name, amount) in defaults {
         if container["resources"][list][name].is_null() {
@@ -58,24 +57,25 @@ fn fill(container: &mut Value, list: &str, defaults: &[(Text, Value)]) -> Vec<Te
     set
 }
 
-/// Why the namespace does not admit the object; empty when it does. Each thing is said once, and only of the first range that is broken, as
-/// upstream does.
+/// Returns the object's LimitRange violations, or an empty list if it is admitted.
+///
+/// As upstream, only the first violated range is reported and duplicate messages are dropped.
 pub fn violations(ranges: &[&Value], kind: &Kind, object: &Value) -> Vec<String> {
-    ranges.iter().map(|range| broken(range, kind, object)).find(|found| !found.is_empty()).unwrap_or_default()
+    ranges.iter().map(|range| range_violations(range, kind, object)).find(|violations| !violations.is_empty()).unwrap_or_default()
 }
 
-fn broken(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
-    let mut found = Vec::new();
+fn range_violations(range: &Value, kind: &Kind, object: &Value) -> Vec<String> {
+    let mut violations = Vec::new();
     for item in range["spec"]["limits"].as_array().into_iter().flatten() {
-        (kind.strategy.check_limit_range)(item, object, &mut found);
+        (kind.strategy.check_limit_range)(item, object, &mut violations);
     }
-    let mut once: Vec<String> = Vec::new();
-    for text in found {
-        if !once.contains(&text) {
-            once.push(text);
+    let mut unique: Vec<String> = Vec::new();
+    for message in violations {
+        if !unique.contains(&message) {
+            unique.push(message);
         }
     }
-    once
+    unique
 }
 
 /// Checks a Pod against one entry of a LimitRange.
@@ -97,86 +97,86 @@ pub(crate) fn check_claim(item: &Value, object: &Value, violations: &mut Vec<Str
     }
     let requests = amounts(&object["spec"]["resources"]["requests"]);
     check(&json!({"min": item["min"]}), "PersistentVolumeClaim", &requests, &Amounts::new(), violations);
-    // Limits of a claim mean nothing.
-    let most = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
-        let bound = Bound { word: "maximum", what: "PersistentVolumeClaim", name: &name, text: shown(item, "max", &name) };
-        let Some(request) = requests.get(&name) else { return Some(bound.not_said("request")) };
-        (*request > maximum).then(|| bound.broken("request", *request))
+    // Limits on a claim have no effect, so the maximum applies to the request.
+    let max_violations = amounts(&item["max"]).into_iter().filter_map(|(name, maximum)| {
+        let constraint = Constraint { label: "maximum", limit_type: "PersistentVolumeClaim", name: &name, text: quantity_str(item, "max", &name) };
+        let Some(request) = requests.get(&name) else { return Some(constraint.missing_message("request")) };
+        (*request > maximum).then(|| constraint.violation_message("request", *request))
     });
-    violations.extend(most);
+    violations.extend(max_violations);
 }
 
-fn shown<'a>(item: &'a Value, list: &str, name: &str) -> &'a str {
+fn quantity_str<'a>(item: &'a Value, list: &str, name: &str) -> &'a str {
     item[list][name].as_str().unwrap_or_default()
 }
 
-/// One line of a range, for the sentences about it.
-struct Bound<'a> {
-    word: &'a str,
-    what: &'a str,
+/// A minimum or maximum for one resource, used to format violation messages.
+struct Constraint<'a> {
+    label: &'a str,
+    limit_type: &'a str,
     name: &'a str,
     text: &'a str,
 }
 
-impl Bound<'_> {
-    fn not_said(&self, amount: &str) -> String {
-        let Bound { word, what, name, text } = self;
-        format!("{word} {name} usage per {what} is {text}.  No {amount} is specified")
+impl Constraint<'_> {
+    fn missing_message(&self, amount: &str) -> String {
+        let Constraint { label, limit_type, name, text } = self;
+        format!("{label} {name} usage per {limit_type} is {text}.  No {amount} is specified")
     }
 
-    fn broken(&self, amount: &str, found: Quantity) -> String {
-        let Bound { word, what, name, text } = self;
-        format!("{word} {name} usage per {what} is {text}, but {amount} is {}", print(name, found))
+    fn violation_message(&self, amount: &str, actual: Quantity) -> String {
+        let Constraint { label, limit_type, name, text } = self;
+        format!("{label} {name} usage per {limit_type} is {text}, but {amount} is {}", format_amount(name, actual))
     }
 }
 
-/// The first thing that is wrong about a minimum.
-fn too_little(item: &Value, what: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
+/// Returns the first violation of the minimum for resource `name`.
+fn check_min(item: &Value, limit_type: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
     let minimum = amounts(&item["min"]).get(name).copied()?;
-    let bound = Bound { word: "minimum", what, name, text: shown(item, "min", name) };
-    let Some(request) = requests.get(name) else { return Some(bound.not_said("request")) };
+    let constraint = Constraint { label: "minimum", limit_type, name, text: quantity_str(item, "min", name) };
+    let Some(request) = requests.get(name) else { return Some(constraint.missing_message("request")) };
     if *request < minimum {
-        return Some(bound.broken("request", *request));
+        return Some(constraint.violation_message("request", *request));
     }
-    limits.get(name).filter(|limit| **limit < minimum).map(|limit| bound.broken("limit", *limit))
+    limits.get(name).filter(|limit| **limit < minimum).map(|limit| constraint.violation_message("limit", *limit))
 }
 
-/// The first thing that is wrong about a maximum.
-fn too_much(item: &Value, what: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
+/// Returns the first violation of the maximum for resource `name`.
+fn check_max(item: &Value, limit_type: &str, name: &str, requests: &Amounts, limits: &Amounts) -> Option<String> {
     let maximum = amounts(&item["max"]).get(name).copied()?;
-    let bound = Bound { word: "maximum", what, name, text: shown(item, "max", name) };
-    let Some(limit) = limits.get(name) else { return Some(bound.not_said("limit")) };
+    let constraint = Constraint { label: "maximum", limit_type, name, text: quantity_str(item, "max", name) };
+    let Some(limit) = limits.get(name) else { return Some(constraint.missing_message("limit")) };
     if *limit > maximum {
-        return Some(bound.broken("limit", *limit));
+        return Some(constraint.violation_message("limit", *limit));
     }
-    requests.get(name).filter(|request| **request > maximum).map(|request| bound.broken("request", *request))
+    requests.get(name).filter(|request| **request > maximum).map(|request| constraint.violation_message("request", *request))
 }
 
-fn check(item: &Value, what: &str, requests: &Amounts, limits: &Amounts, found: &mut Vec<String>) {
-    found.extend(amounts(&item["min"]).keys().filter_map(|name| too_little(item, what, name, requests, limits)));
-    found.extend(amounts(&item["max"]).keys().filter_map(|name| too_much(item, what, name, requests, limits)));
+fn check(item: &Value, limit_type: &str, requests: &Amounts, limits: &Amounts, violations: &mut Vec<String>) {
+    violations.extend(amounts(&item["min"]).keys().filter_map(|name| check_min(item, limit_type, name, requests, limits)));
+    violations.extend(amounts(&item["max"]).keys().filter_map(|name| check_max(item, limit_type, name, requests, limits)));
     for (name, ratio) in amounts(&item["maxLimitRequestRatio"]) {
-        let text = shown(item, "maxLimitRequestRatio", &name);
-        let of = |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| amount.nano > 0);
-        match (of(requests), of(limits)) {
+        let text = quantity_str(item, "maxLimitRequestRatio", &name);
+        let positive_amount = |amounts: &Amounts| amounts.get(&name).copied().filter(|amount| amount.nano > 0);
+        match (positive_amount(requests), positive_amount(limits)) {
             (Some(request), Some(limit)) => {
                 if exceeds(limit, request, ratio) {
                     let millionths = limit.nano.saturating_mul(1_000_000).saturating_add(request.nano / 2) / request.nano.max(1);
                     let provided = format!("{}.{:06}", millionths / 1_000_000, millionths % 1_000_000);
-                    found.push(format!("{name} max limit to request ratio per {what} is {text}, but provided ratio is {provided}"));
+                    violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but provided ratio is {provided}"));
                 }
             }
             (None, _) => {
-                found.push(format!("{name} max limit to request ratio per {what} is {text}, but no request is specified or request is 0"))
+                violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but no request is specified or request is 0"))
             }
             (_, None) => {
-                found.push(format!("{name} max limit to request ratio per {what} is {text}, but no limit is specified or limit is 0"))
+                violations.push(format!("{name} max limit to request ratio per {limit_type} is {text}, but no limit is specified or limit is 0"))
             }
         }
     }
 }
 
-/// `limit > request * ratio`, exactly.
+/// Evaluates `limit > request * ratio` in integer arithmetic.
 fn exceeds(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
     const NANO: i128 = 1_000_000_000;
     let (whole, rest) = (ratio.nano / NANO, ratio.nano % NANO);

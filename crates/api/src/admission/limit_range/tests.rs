@@ -1,4 +1,4 @@
-//! Tables of what limit ranges fill in and refuse.
+//! Tests for LimitRange defaults and constraints.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -13,25 +13,25 @@ fn pod(requests: Value, limits: Value) -> Value {
 }
 
 #[test]
-fn containers_that_say_nothing_get_the_defaults() {
+fn fills_missing_container_resources() {
     let range = range(json!({"type": "Container", "default": {"cpu": "1", "memory": "1Gi"}, "defaultRequest": {"cpu": "500m"}}));
     let mut object = pod(json!({"cpu": "100m"}), json!({"memory": "2Gi"}));
-    complete(&[&range], &mut object);
+    apply_defaults(&[&range], &mut object);
     let resources = &object["spec"]["containers"][0]["resources"];
     assert_eq!(resources, &json!({"requests": {"cpu": "100m"}, "limits": {"memory": "2Gi", "cpu": "1"}}));
     assert_eq!(object["metadata"]["annotations"][ANNOTATION], "LimitRanger plugin set: cpu limit for container c");
     let before = object.clone();
-    complete(&[], &mut object);
-    complete(&[&range], &mut object);
+    apply_defaults(&[], &mut object);
+    apply_defaults(&[&range], &mut object);
     assert_eq!(object["spec"], before["spec"]);
 }
 
 #[test]
-fn amounts_outside_the_range_are_refused() {
+fn rejects_amounts_outside_range() {
     let kind = by_kind("v1", "Pod").unwrap();
     let cpu = |requests: &str, limits: &str| pod(json!({"cpu": requests}), json!({"cpu": limits}));
     let none = pod(json!({}), json!({}));
-    // (item, pod, sentences)
+    // (item, pod, expected messages)
     let rows: Vec<(Value, Value, Vec<&str>)> = vec![
         (json!({"type": "Container", "min": {"cpu": "100m"}}), cpu("100m", "100m"), vec![]),
         (
@@ -72,7 +72,7 @@ fn amounts_outside_the_range_are_refused() {
     two["spec"]["containers"].as_array_mut().unwrap().push(second);
     let total = range(json!({"type": "Pod", "max": {"cpu": "1500m"}}));
     assert_eq!(violations(&[&total], kind, &two), ["maximum cpu usage per Pod is 1500m, but limit is 2"]);
-    // Two containers with the same fault are one sentence, and only the first range speaks.
+    // Identical violations are reported once, and only for the first violated range.
     let each = range(json!({"type": "Container", "max": {"cpu": "500m"}}));
     assert_eq!(violations(&[&each, &total], kind, &two), ["maximum cpu usage per Container is 500m, but limit is 1"]);
     let claim = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});

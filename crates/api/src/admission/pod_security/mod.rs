@@ -1,8 +1,8 @@
-//! The Pod Security Standards: what a namespace's labels let a Pod ask for.
+//! Evaluates Pods against the Pod Security Standards selected by namespace labels.
 //!
-//! In: the labels of a namespace, a Pod's metadata and spec. Out: what is violated, in upstream's words. Never: a refusal; the API server
-//! decides by the mode. Source: the standards' page, levels `baseline` and `restricted`. One version is known, the latest: a pinned older
-//! version is judged by it too.
+//! Violations use upstream's wording. The API server rejects or warns depending on the mode. Only
+//! the latest version of the standards is implemented, and it also applies to namespaces that pin
+//! an older one.
 
 mod baseline;
 mod restricted;
@@ -13,20 +13,23 @@ use piecework_json::Value;
 
 use crate::{meta, status::FieldError};
 
-/// `privileged` allows everything, `baseline` nothing known to lead out of the container, `restricted` only what a hardened Pod needs.
+/// A Pod Security Standards level, ordered from least to most strict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
+    /// Allows everything.
     Privileged,
+    /// Forbids known container escapes.
     Baseline,
+    /// Allows only hardened Pods.
     Restricted,
 }
 
-/// What a check found.
+/// A failed Pod security check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// `host namespaces`
+    /// Short reason, such as `host namespaces`.
     pub reason: String,
-    /// `hostNetwork=true`
+    /// The offending settings, such as `hostNetwork=true`.
     pub detail: String,
 }
 
@@ -36,12 +39,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What happens on a violation.
+/// The action taken on a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The Pod is refused.
+    /// Rejects the Pod.
     Enforce,
-    /// The client is warned, also about templates of Jobs and CronJobs.
+    /// Warns the client. Also applies to the Pod templates of Jobs and CronJobs.
     Warn,
 }
 
@@ -55,7 +58,7 @@ impl Mode {
 }
 
 impl Level {
-    /// As labels spell it.
+    /// Returns the level's label value.
     pub fn name(self) -> &'static str {
         match self {
             Level::Privileged => "privileged",
@@ -69,7 +72,7 @@ impl Level {
     }
 }
 
-/// What a namespace's labels ask for in one mode.
+/// The level and version that a namespace selects for one mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     pub level: Level,
@@ -83,8 +86,11 @@ impl fmt::Display for Policy {
     }
 }
 
-/// The policy of a mode. An enforced level that nobody knows is taken for the strictest, a level to warn of for none; without a word, one
-/// is warned of what is enforced, so that those who write templates learn of it too.
+/// Returns the namespace's policy for `mode`.
+///
+/// An unknown level is treated as `restricted` for enforcement and as `privileged` for warnings.
+/// The warn level defaults to the enforced level, so that authors of Pod templates also see
+/// violations.
 pub fn policy(namespace: &Value, mode: Mode) -> Policy {
     let label = |name: &str| namespace["metadata"]["labels"][name].as_str();
     let version = |mode: Mode| label(&format!("{}-version", mode.label())).map(|text| if is_version(text) { text } else { LATEST });
@@ -108,12 +114,12 @@ fn is_version(text: &str) -> bool {
     text == LATEST || number
 }
 
-/// Labels of a namespace that say no level or version.
+/// Validates the levels and versions in a namespace's Pod security labels.
 pub fn label_errors(namespace: &Value) -> Vec<FieldError> {
     let labels = meta::labels(namespace);
     let mut errors = Vec::new();
     for mode in ["enforce", "audit", "warn"] {
-        for (name, is_valid, why) in [
+        for (name, is_valid, message) in [
             (
                 format!("pod-security.kubernetes.io/{mode}"),
                 (|text| Level::parse(text).is_some()) as fn(&str) -> bool,
@@ -123,57 +129,59 @@ pub fn label_errors(namespace: &Value) -> Vec<FieldError> {
         ] {
             let value = labels.and_then(|labels| labels.get(&name)).and_then(Value::as_str);
             if let Some(value) = value.filter(|value| !is_valid(value)) {
-                errors.push(FieldError::invalid(format!("metadata.labels[{name}]"), value, why));
+                errors.push(FieldError::invalid(format!("metadata.labels[{name}]"), value, message));
             }
         }
     }
     errors
 }
 
-/// What the Pod violates; empty when all is well.
+/// Returns the Pod's violations of `level`, or an empty list if it complies.
 pub fn violations(level: Level, metadata: &Value, spec: &Value) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     if level >= Level::Baseline {
-        found.extend(baseline::violations(metadata, spec, level));
+        violations.extend(baseline::violations(metadata, spec, level));
     }
     if level == Level::Restricted {
-        found.extend(restricted::violations(spec));
+        violations.extend(restricted::violations(spec));
     }
-    found
+    violations
 }
 
-/// `check (who must not do what), …`; None when there is nothing to say.
-pub fn told(found: &[Violation]) -> Option<String> {
-    (!found.is_empty()).then(|| found.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
+/// Formats violations as a comma-separated list of `reason (detail)`. Returns `None` if there are
+/// none.
+pub fn format_violations(violations: &[Violation]) -> Option<String> {
+    (!violations.is_empty()).then(|| violations.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))
 }
 
-/// What clients are told who make a namespace stricter than Pods in it are: (name, what it violates) of each.
-pub fn existing(namespace: &str, policy: &Policy, pods: &[(&str, Vec<Violation>)]) -> Vec<String> {
+/// Builds the warnings returned when existing Pods violate a namespace's new enforce level. `pods`
+/// holds each Pod's name and violations.
+pub fn existing_pod_warnings(namespace: &str, policy: &Policy, pods: &[(&str, Vec<Violation>)]) -> Vec<String> {
     let mut by_reasons: std::collections::BTreeMap<String, Vec<&str>> = std::collections::BTreeMap::new();
-    for (name, found) in pods.iter().filter(|(_, found)| !found.is_empty()) {
-        let reasons: Vec<&str> = found.iter().map(|violation| violation.reason.as_str()).collect();
+    for (name, violations) in pods.iter().filter(|(_, violations)| !violations.is_empty()) {
+        let reasons: Vec<&str> = violations.iter().map(|violation| violation.reason.as_str()).collect();
         by_reasons.entry(reasons.join(", ")).or_default().push(name);
     }
-    let mut each: Vec<String> = by_reasons
+    let mut warnings: Vec<String> = by_reasons
         .into_iter()
         .map(|(reasons, names)| {
             let first = names.iter().min().copied().unwrap_or_default();
             match names.len() {
                 1 => format!("{first}: {reasons}"),
                 2 => format!("{first} (and 1 other pod): {reasons}"),
-                many => format!("{first} (and {} other pods): {reasons}", many - 1),
+                count => format!("{first} (and {} other pods): {reasons}", count - 1),
             }
         })
         .collect();
-    each.sort();
-    if !each.is_empty() {
+    warnings.sort();
+    if !warnings.is_empty() {
         let text = policy.to_string();
-        each.insert(0, format!("existing pods in namespace {namespace:?} violate the new PodSecurity enforce level {text:?}"));
+        warnings.insert(0, format!("existing pods in namespace {namespace:?} violate the new PodSecurity enforce level {text:?}"));
     }
-    each
+    warnings
 }
 
-/// All containers of a Pod with their names, in the order in which checks name them.
+/// Iterates over all containers and their names, in the order used in messages.
 fn containers(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
     ["initContainers", "containers", "ephemeralContainers"]
         .into_iter()
@@ -181,16 +189,16 @@ fn containers(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
         .map(|container| (container["name"].as_str().unwrap_or_default(), container))
 }
 
-/// `container "a"`, `containers "a", "b"`.
-fn named(what: &str, names: &[&str]) -> String {
+/// Formats a list such as `container "a"` or `containers "a", "b"`.
+fn format_names(noun: &str, names: &[&str]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
     let plural = if names.len() == 1 { "" } else { "s" };
-    format!("{what}{plural} {}", quoted.join(", "))
+    format!("{noun}{plural} {}", quoted.join(", "))
 }
 
-/// Who sets something: `pod`, `container "a"`.
-fn setters(pod: bool, names: &[&str]) -> Vec<String> {
-    let containers = (!names.is_empty()).then(|| named("container", names));
+/// Lists where a forbidden value is set, such as `pod` and `container "a"`.
+fn format_offenders(pod: bool, names: &[&str]) -> Vec<String> {
+    let containers = (!names.is_empty()).then(|| format_names("container", names));
     pod.then(|| "pod".to_owned()).into_iter().chain(containers).collect()
 }
 
@@ -198,9 +206,9 @@ fn violation(reason: &str, detail: impl fmt::Display) -> Violation {
     Violation { reason: reason.to_owned(), detail: detail.to_string() }
 }
 
-/// Names of containers for which something is wrong.
-fn bad(spec: &Value, wrong: impl Fn(&Value) -> bool) -> Vec<&str> {
-    containers(spec).filter(|(_, container)| wrong(container)).map(|(name, _)| name).collect()
+/// Returns the names of the containers that satisfy `predicate`.
+fn matching_containers(spec: &Value, predicate: impl Fn(&Value) -> bool) -> Vec<&str> {
+    containers(spec).filter(|(_, container)| predicate(container)).map(|(name, _)| name).collect()
 }
 
 #[cfg(test)]
@@ -208,8 +216,8 @@ mod tests {
     use super::*;
     use piecework_json::json;
 
-    fn found(level: Level, spec: Value) -> String {
-        told(&violations(level, &json!({}), &spec)).unwrap_or_default()
+    fn evaluate(level: Level, spec: Value) -> String {
+        format_violations(&violations(level, &json!({}), &spec)).unwrap_or_default()
     }
 
     #[test]
@@ -248,8 +256,8 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            assert_eq!(found(Level::Baseline, spec.clone()), expected, "{spec}");
-            assert_eq!(found(Level::Privileged, spec), "");
+            assert_eq!(evaluate(Level::Baseline, spec.clone()), expected, "{spec}");
+            assert_eq!(evaluate(Level::Privileged, spec), "");
         }
     }
 
@@ -257,35 +265,35 @@ mod tests {
     fn restricted() {
         let plain = json!({"containers": [{"name": "nginx"}]});
         assert_eq!(
-            found(Level::Restricted, plain),
+            evaluate(Level::Restricted, plain),
             r#"allowPrivilegeEscalation != false (container "nginx" must set securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (container "nginx" must set securityContext.capabilities.drop=["ALL"]), runAsNonRoot != true (pod or container "nginx" must set securityContext.runAsNonRoot=true), seccompProfile (pod or container "nginx" must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost")"#
         );
         let hardened = json!({
             "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
             "volumes": [{"name": "v", "emptyDir": {}}],
             "containers": [{"name": "a", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}}}]});
-        assert_eq!(found(Level::Restricted, hardened.clone()), "");
+        assert_eq!(evaluate(Level::Restricted, hardened.clone()), "");
         let mut root = hardened.clone();
         root["securityContext"]["runAsUser"] = json!(0);
-        assert_eq!(found(Level::Restricted, root), "runAsUser=0 (pod must not set runAsUser=0)");
+        assert_eq!(evaluate(Level::Restricted, root), "runAsUser=0 (pod must not set runAsUser=0)");
         let mut host = hardened;
         host["volumes"][0] = json!({"name": "v", "hostPath": {"path": "/"}});
-        assert_eq!(found(Level::Restricted, host), r#"restricted volume types (volume "v" uses restricted volume type "hostPath")"#);
+        assert_eq!(evaluate(Level::Restricted, host), r#"restricted volume types (volume "v" uses restricted volume type "hostPath")"#);
     }
 
     #[test]
-    fn who_asks_for_too_much_is_named_once() {
+    fn reports_each_offender_once() {
         let off = json!({"appArmorProfile": {"type": "Unconfined"}, "runAsNonRoot": false, "seccompProfile": {"type": "Unconfined"}});
         let strict = json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
         let spec = json!({"securityContext": off, "containers": [{"name": "a", "securityContext": strict}]});
         let expected = "forbidden AppArmor profile (pod must not set AppArmor profile type to \"Unconfined\"), \
                         runAsNonRoot != true (pod must not set securityContext.runAsNonRoot=false), \
                         seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")";
-        assert_eq!(found(Level::Restricted, spec.clone()), expected);
+        assert_eq!(evaluate(Level::Restricted, spec.clone()), expected);
         let mut both = spec;
         both["containers"][0]["securityContext"]["runAsNonRoot"] = json!(false);
         let expected = r#"runAsNonRoot != true (pod and container "a" must not set securityContext.runAsNonRoot=false)"#;
-        assert!(found(Level::Restricted, both.clone()).contains(expected), "{}", found(Level::Restricted, both));
+        assert!(evaluate(Level::Restricted, both.clone()).contains(expected), "{}", evaluate(Level::Restricted, both));
     }
 
     fn namespace(labels: &[(&str, &str)]) -> Value {
@@ -296,7 +304,7 @@ mod tests {
 
     #[test]
     fn labels() {
-        // labels, enforced, warned of, errors
+        // (labels, enforce policy, warn policy, error count)
         type Row<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, usize);
         let rows: [Row<'_>; 7] = [
             (&[], "privileged:latest", "privileged:latest", 0),
@@ -309,8 +317,8 @@ mod tests {
         ];
         for (labels, enforced, warned, errors) in rows {
             let namespace = namespace(labels);
-            let of = |mode| policy(&namespace, mode).to_string();
-            assert_eq!((of(Mode::Enforce).as_str(), of(Mode::Warn).as_str()), (enforced, warned), "{labels:?}");
+            let policy_for = |mode| policy(&namespace, mode).to_string();
+            assert_eq!((policy_for(Mode::Enforce).as_str(), policy_for(Mode::Warn).as_str()), (enforced, warned), "{labels:?}");
             assert_eq!(label_errors(&namespace).len(), errors, "{labels:?}");
         }
         let error = label_errors(&namespace(&[("enforce", "odd")])).remove(0).to_string();
@@ -320,15 +328,15 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_are_there_already_are_named_by_what_is_wrong() {
-        let of = |spec: Value| violations(Level::Baseline, &json!({}), &spec);
-        let host = || of(json!({"hostPID": true, "containers": []}));
+    fn groups_existing_pods_by_violation() {
+        let check = |spec: Value| violations(Level::Baseline, &json!({}), &spec);
+        let host = || check(json!({"hostPID": true, "containers": []}));
         let pods = [
             ("b", host()),
             ("a", host()),
             ("c", host()),
             ("fine", vec![]),
-            ("d", of(json!({"containers": [{"securityContext": {"privileged": true}}]}))),
+            ("d", check(json!({"containers": [{"securityContext": {"privileged": true}}]}))),
         ];
         let policy = policy(&namespace(&[("enforce", "baseline")]), Mode::Enforce);
         let expected = [
@@ -336,7 +344,7 @@ mod tests {
             "a (and 2 other pods): host namespaces",
             "d: privileged",
         ];
-        assert_eq!(existing("n", &policy, &pods), expected);
-        assert!(existing("n", &policy, &[("fine", vec![])]).is_empty());
+        assert_eq!(existing_pod_warnings("n", &policy, &pods), expected);
+        assert!(existing_pod_warnings("n", &policy, &[("fine", vec![])]).is_empty());
     }
 }

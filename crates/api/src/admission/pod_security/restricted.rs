@@ -1,11 +1,11 @@
-//! Level `restricted`, on top of `baseline`: a Pod that gives up what it does not need.
+//! Checks that the `restricted` level adds to `baseline`.
 //!
-//! In: a Pod. Out: violations in the order of the checks' names. Never: what `baseline` has said already.
+//! Violations are ordered by check name and do not repeat those of `baseline`.
 
 use super::{
-    Violation, bad,
-    baseline::{added, must_not_include},
-    containers, named, setters, violation,
+    Violation, matching_containers,
+    baseline::{forbidden_capabilities, forbidden_capabilities_message},
+    containers, format_names, format_offenders, violation,
 };
 use piecework_json::Value;
 
@@ -13,93 +13,93 @@ const VOLUMES: &[&str] =
     &["configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "persistentVolumeClaim", "projected", "secret"];
 
 pub(super) fn violations(spec: &Value) -> Vec<Violation> {
-    [escalation(spec), capabilities(spec), volumes(spec), non_root(spec), user(spec), seccomp(spec)].into_iter().flatten().collect()
+    [check_privilege_escalation(spec), check_capabilities(spec), check_volumes(spec), check_run_as_non_root(spec), check_run_as_user(spec), check_seccomp(spec)].into_iter().flatten().collect()
 }
 
-fn escalation(spec: &Value) -> Option<Violation> {
-    let names = bad(spec, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+fn check_privilege_escalation(spec: &Value) -> Option<Violation> {
+    let names = matching_containers(spec, |container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     (!names.is_empty()).then(|| {
-        let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", named("container", &names));
+        let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", format_names("container", &names));
         violation("allowPrivilegeEscalation != false", detail)
     })
 }
 
-fn capabilities(spec: &Value) -> Option<Violation> {
+fn check_capabilities(spec: &Value) -> Option<Violation> {
     let drops = |container: &Value| {
         let list = container["securityContext"]["capabilities"]["drop"].as_array();
         list.is_some_and(|list| list.iter().any(|capability| capability == "ALL"))
     };
-    let keeping = bad(spec, |container| !drops(container));
-    let (adding, capabilities) = added(spec, &["NET_BIND_SERVICE"]);
-    let mut found = Vec::new();
-    if !keeping.is_empty() {
-        found.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", named("container", &keeping)));
+    let missing_drop = matching_containers(spec, |container| !drops(container));
+    let (adding, capabilities) = forbidden_capabilities(spec, &["NET_BIND_SERVICE"]);
+    let mut details = Vec::new();
+    if !missing_drop.is_empty() {
+        details.push(format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", format_names("container", &missing_drop)));
     }
     if !adding.is_empty() {
-        found.push(must_not_include(&adding, &capabilities));
+        details.push(forbidden_capabilities_message(&adding, &capabilities));
     }
-    (!found.is_empty()).then(|| violation("unrestricted capabilities", found.join("; ")))
+    (!details.is_empty()).then(|| violation("unrestricted capabilities", details.join("; ")))
 }
 
-fn volumes(spec: &Value) -> Option<Violation> {
-    let mut found: Vec<(&str, &str)> = Vec::new();
+fn check_volumes(spec: &Value) -> Option<Violation> {
+    let mut restricted: Vec<(&str, &str)> = Vec::new();
     for volume in spec["volumes"].as_array().into_iter().flatten() {
         let kinds = volume.as_object().into_iter().flatten().filter(|(field, source)| *field != "name" && !source.is_null());
         for (field, _) in kinds.filter(|(field, _)| !VOLUMES.contains(&field.as_str())) {
-            found.push((volume["name"].as_str().unwrap_or_default(), field));
+            restricted.push((volume["name"].as_str().unwrap_or_default(), field));
         }
     }
-    if found.is_empty() {
+    if restricted.is_empty() {
         return None;
     }
-    let names: Vec<&str> = found.iter().map(|(name, _)| *name).collect();
-    let mut kinds: Vec<String> = found.iter().map(|(_, kind)| format!("{kind:?}")).collect();
+    let names: Vec<&str> = restricted.iter().map(|(name, _)| *name).collect();
+    let mut kinds: Vec<String> = restricted.iter().map(|(_, kind)| format!("{kind:?}")).collect();
     kinds.sort();
     kinds.dedup();
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let plural = if kinds.len() == 1 { "" } else { "s" };
     Some(violation(
         "restricted volume types",
-        format!("{} {verb} restricted volume type{plural} {}", named("volume", &names), kinds.join(", ")),
+        format!("{} {verb} restricted volume type{plural} {}", format_names("volume", &names), kinds.join(", ")),
     ))
 }
 
-fn non_root(spec: &Value) -> Option<Violation> {
-    let of = |context: &Value| context["runAsNonRoot"].as_bool();
-    let pod = of(&spec["securityContext"]);
-    let who = setters(pod == Some(false), &bad(spec, |container| of(&container["securityContext"]) == Some(false)));
-    let silent = bad(spec, |container| of(&container["securityContext"]).is_none());
-    let detail = if !who.is_empty() {
-        format!("{} must not set securityContext.runAsNonRoot=false", who.join(" and "))
-    } else if pod.is_none() && !silent.is_empty() {
-        format!("pod or {} must set securityContext.runAsNonRoot=true", named("container", &silent))
+fn check_run_as_non_root(spec: &Value) -> Option<Violation> {
+    let run_as_non_root = |context: &Value| context["runAsNonRoot"].as_bool();
+    let pod = run_as_non_root(&spec["securityContext"]);
+    let offenders = format_offenders(pod == Some(false), &matching_containers(spec, |container| run_as_non_root(&container["securityContext"]) == Some(false)));
+    let unset = matching_containers(spec, |container| run_as_non_root(&container["securityContext"]).is_none());
+    let detail = if !offenders.is_empty() {
+        format!("{} must not set securityContext.runAsNonRoot=false", offenders.join(" and "))
+    } else if pod.is_none() && !unset.is_empty() {
+        format!("pod or {} must set securityContext.runAsNonRoot=true", format_names("container", &unset))
     } else {
         return None;
     };
     Some(violation("runAsNonRoot != true", detail))
 }
 
-fn user(spec: &Value) -> Option<Violation> {
+fn check_run_as_user(spec: &Value) -> Option<Violation> {
     let root = |context: &Value| context["runAsUser"] == 0;
-    let who = setters(root(&spec["securityContext"]), &bad(spec, |container| root(&container["securityContext"])));
-    (!who.is_empty()).then(|| violation("runAsUser=0", format!("{} must not set runAsUser=0", who.join(" and "))))
+    let offenders = format_offenders(root(&spec["securityContext"]), &matching_containers(spec, |container| root(&container["securityContext"])));
+    (!offenders.is_empty()).then(|| violation("runAsUser=0", format!("{} must not set runAsUser=0", offenders.join(" and "))))
 }
 
-fn seccomp(spec: &Value) -> Option<Violation> {
-    let of = |context: &Value| context["seccompProfile"]["type"].as_str().map(str::to_owned);
-    let odd = |context: &Value| of(context).filter(|kind| !matches!(kind.as_str(), "RuntimeDefault" | "Localhost"));
-    let pod = odd(&spec["securityContext"]);
-    let who = setters(pod.is_some(), &bad(spec, |container| odd(&container["securityContext"]).is_some()));
-    let silent = bad(spec, |container| of(&container["securityContext"]).is_none());
-    let detail = if !who.is_empty() {
-        let each = containers(spec).filter_map(|(_, container)| odd(&container["securityContext"]));
-        let mut kinds: Vec<String> = each.chain(pod).map(|kind| format!("{kind:?}")).collect();
+fn check_seccomp(spec: &Value) -> Option<Violation> {
+    let profile_type = |context: &Value| context["seccompProfile"]["type"].as_str().map(str::to_owned);
+    let forbidden = |context: &Value| profile_type(context).filter(|kind| !matches!(kind.as_str(), "RuntimeDefault" | "Localhost"));
+    let pod = forbidden(&spec["securityContext"]);
+    let offenders = format_offenders(pod.is_some(), &matching_containers(spec, |container| forbidden(&container["securityContext"]).is_some()));
+    let unset = matching_containers(spec, |container| profile_type(&container["securityContext"]).is_none());
+    let detail = if !offenders.is_empty() {
+        let container_types = containers(spec).filter_map(|(_, container)| forbidden(&container["securityContext"]));
+        let mut kinds: Vec<String> = container_types.chain(pod).map(|kind| format!("{kind:?}")).collect();
         kinds.sort();
         kinds.dedup();
-        format!("{} must not set securityContext.seccompProfile.type to {}", who.join(" and "), kinds.join(", "))
-    } else if of(&spec["securityContext"]).is_none() && !silent.is_empty() {
-        let who = named("container", &silent);
-        format!("pod or {who} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"")
+        format!("{} must not set securityContext.seccompProfile.type to {}", offenders.join(" and "), kinds.join(", "))
+    } else if profile_type(&spec["securityContext"]).is_none() && !unset.is_empty() {
+        let offenders = format_names("container", &unset);
+        format!("pod or {offenders} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"")
     } else {
         return None;
     };

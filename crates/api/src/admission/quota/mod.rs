@@ -1,7 +1,7 @@
-//! ResourceQuota: what an object uses, which quotas count it, and whether there is room.
+//! ResourceQuota accounting: object usage, scope matching and hard limit checks.
 //!
-//! In: quotas of the namespace, the object before and after a write. Out: the quota's next `status.used`, or why the write is refused.
-//! Never: a count of other objects (the caller sums `usage` where a quota was never counted).
+//! Each write updates `status.used` by the difference between the old and new object. For a quota
+//! without recorded usage, the caller first sums `usage` over existing objects.
 
 use super::pod_resources::{self, Amounts};
 use crate::{
@@ -14,14 +14,15 @@ use jiff::{SignedDuration, Timestamp};
 use piecework_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Kinds of the core group that a quota may name without `count/`.
-const PLAIN_COUNTS: &[&str] = &["configmaps", "persistentvolumeclaims", "replicationcontrollers", "resourcequotas", "secrets", "services"];
-/// Amounts that each container of a Pod must state when a quota limits them.
+/// Core resources that a quota may name without the `count/` prefix.
+const UNPREFIXED_COUNTS: &[&str] = &["configmaps", "persistentvolumeclaims", "replicationcontrollers", "resourcequotas", "secrets", "services"];
+/// Resources that every container must specify when a quota limits them.
 const REQUIRED: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
-/// Annotation of a quota: UIDs, with commas between, of Pods that are still there and use nothing any more.
-pub const WRITTEN_OFF: &str = "piecework.dev/written-off";
-/// Pods that a quota writes off at the same time: their UIDs must fit into an annotation.
-pub const MAX_WRITTEN_OFF: usize = 4000;
+/// Quota annotation with the comma-separated UIDs of Pods that still exist but whose usage has been
+/// released.
+pub const RELEASED_PODS_ANNOTATION: &str = "piecework.dev/written-off";
+/// Maximum number of released Pods per quota, so that their UIDs fit in an annotation.
+pub const MAX_RELEASED_PODS: usize = 4000;
 
 pub(crate) const CLAIM: QuotaEvaluator = QuotaEvaluator {
     add_usage: add_claim_usage,
@@ -32,7 +33,7 @@ pub(crate) const SERVICE: QuotaEvaluator =
     QuotaEvaluator { add_usage: add_service_usage, is_measured: |name| name.starts_with("services."), has_pod_scopes: false };
 pub(crate) const POD: QuotaEvaluator = QuotaEvaluator {
     add_usage: add_pod_usage,
-    is_measured: |name| !name.starts_with("count/") && !PLAIN_COUNTS.contains(&name),
+    is_measured: |name| !name.starts_with("count/") && !UNPREFIXED_COUNTS.contains(&name),
     has_pod_scopes: true,
 };
 
@@ -47,10 +48,10 @@ pub enum QuotaError {
     MissingResources { quota: String, missing: Vec<String> },
 }
 
-/// Everything that the object uses, by the names that quotas know.
+/// Returns the object's usage, keyed by quota resource name.
 pub fn usage(kind: &Kind, object: &Value) -> Amounts {
     let mut used = Amounts::from([(format!("count/{}", kind.qualified_resource()), one())]);
-    if kind.group.is_empty() && PLAIN_COUNTS.contains(&kind.plural) {
+    if kind.group.is_empty() && UNPREFIXED_COUNTS.contains(&kind.plural) {
         used.insert(kind.plural.to_owned(), one());
     }
     (kind.strategy.quota.add_usage)(object, &mut used);
@@ -61,9 +62,9 @@ fn one() -> Quantity {
     Quantity::from_value(1)
 }
 
-/// A Pod that has ended uses nothing but its own name.
+/// Adds a Pod's usage. A terminal Pod only counts toward `count/pods`.
 fn add_pod_usage(pod: &Value, used: &mut Amounts) {
-    if crate::pod::says_ended(pod) {
+    if crate::pod::is_terminal_json(pod) {
         return;
     }
     used.insert("pods".to_owned(), one());
@@ -82,7 +83,7 @@ fn add_service_usage(service: &Value, used: &mut Amounts) {
     let spec = &service["spec"];
     let ports = spec["ports"].as_array().into_iter().flatten();
     let node_ports = match spec["type"].as_str() {
-        // It still gets those that it names.
+        // Explicitly requested node ports are still allocated.
         Some("LoadBalancer") if spec["allocateLoadBalancerNodePorts"] == false => ports.filter_map(crate::node_port::number).count(),
         Some("NodePort" | "LoadBalancer") => ports.count(),
         _ => return,
@@ -95,17 +96,18 @@ fn add_service_usage(service: &Value, used: &mut Amounts) {
 
 fn add_claim_usage(claim: &Value, used: &mut Amounts) {
     let storage = pod_resources::amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied().unwrap_or_default();
-    // Whole bytes: a quota with a part of one would not be valid any more.
+    // Round to whole bytes, because a fractional amount would make the quota invalid.
     let storage = Quantity::from_value(storage.value());
     used.insert("requests.storage".to_owned(), storage);
-    if let Some(class) = super::storage_class::named(claim).filter(|class| !class.is_empty()) {
+    if let Some(class) = super::storage_class::class_name(claim).filter(|class| !class.is_empty()) {
         used.insert(format!("{class}.storageclass.storage.k8s.io/requests.storage"), storage);
         used.insert(format!("{class}.storageclass.storage.k8s.io/persistentvolumeclaims"), one());
     }
 }
 
-/// Whether the quota counts this object: without scopes any, with scopes only Pods that fit all of them.
-pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
+/// Returns true if the quota applies to the object. An unscoped quota matches any object; a scoped
+/// one only Pods that match every scope.
+pub fn matches_scopes(quota: &Value, kind: &Kind, object: &Value) -> bool {
     let scopes =
         quota["spec"]["scopes"].as_array().into_iter().flatten().map(|scope| (scope.as_str().unwrap_or_default(), "Exists", &Value::Null));
     let selected = quota["spec"]["scopeSelector"]["matchExpressions"].as_array().into_iter().flatten();
@@ -116,11 +118,11 @@ pub fn counts(quota: &Value, kind: &Kind, object: &Value) -> bool {
 }
 
 fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
-    let holds = match scope {
+    let matches = match scope {
         "Terminating" => !spec["activeDeadlineSeconds"].is_null(),
         "NotTerminating" => spec["activeDeadlineSeconds"].is_null(),
-        "BestEffort" => QualityOfService::of_spec(spec) == QualityOfService::BestEffort,
-        "NotBestEffort" => QualityOfService::of_spec(spec) != QualityOfService::BestEffort,
+        "BestEffort" => QualityOfService::from_spec(spec) == QualityOfService::BestEffort,
+        "NotBestEffort" => QualityOfService::from_spec(spec) != QualityOfService::BestEffort,
         "CrossNamespacePodAffinity" => crosses_namespaces(spec),
         "PriorityClass" => {
             let class = spec["priorityClassName"].as_str().filter(|class| !class.is_empty());
@@ -134,7 +136,7 @@ fn in_scope(spec: &Value, scope: &str, operator: &str, values: &Value) -> bool {
         }
         _ => false,
     };
-    if operator == "DoesNotExist" { !holds } else { holds }
+    if operator == "DoesNotExist" { !matches } else { matches }
 }
 
 fn crosses_namespaces(spec: &Value) -> bool {
@@ -149,47 +151,50 @@ fn crosses_namespaces(spec: &Value) -> bool {
     })
 }
 
-/// Whether an object of this kind can matter to the quota.
+/// Returns true if objects of this kind can count toward the quota.
 pub fn may_count(quota: &Value, kind: &Kind) -> bool {
     let counted = usage(kind, &Value::Null);
     kind.namespaced() && hard(quota).keys().any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
 }
 
-/// Whether Pods that have ended matter to the quota.
-pub fn counts_ended(quota: &Value) -> bool {
+/// Returns true if terminal Pods count toward the quota.
+pub fn counts_terminal_pods(quota: &Value) -> bool {
     hard(quota).contains_key("count/pods")
 }
 
-/// The resources that the quota limits.
+/// Returns the quota's hard limits.
 pub fn hard(quota: &Value) -> Amounts {
     pod_resources::amounts(&quota["spec"]["hard"])
 }
 
-/// Whether `status` says how much of everything limited is in use.
-pub fn counted(quota: &Value) -> bool {
+/// Returns true if `status.used` has an entry for every hard limit.
+pub fn has_recorded_usage(quota: &Value) -> bool {
     let used = &quota["status"]["used"];
     hard(quota).keys().all(|name| !used[name.as_str()].is_null())
 }
 
-/// The object's share of what the quota limits; nothing for one that it does not count.
-pub fn share(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
-    let Some(object) = object.filter(|object| counts(quota, kind, object)) else { return Amounts::new() };
+/// Returns the object's usage of the resources the quota limits. The result is empty if the object
+/// is out of scope.
+pub fn charged_usage(quota: &Value, kind: &Kind, object: Option<&Value>) -> Amounts {
+    let Some(object) = object.filter(|object| matches_scopes(quota, kind, object)) else { return Amounts::new() };
     let hard = hard(quota);
-    // As one that has ended, it still uses its own name.
-    let written_off = is_written_off(quota, object);
-    usage(kind, object).into_iter().filter(|(name, _)| hard.contains_key(name) && (!written_off || name == "count/pods")).collect()
+    // Like a terminal Pod, a released Pod still counts toward `count/pods`.
+    let released = is_released(quota, object);
+    usage(kind, object).into_iter().filter(|(name, _)| hard.contains_key(name) && (!released || name == "count/pods")).collect()
 }
 
-/// Notes which of the namespace's Pods do not count any more, as upstream: those that should have been gone for longer than their grace
-/// period. Mostly their node is lost, and whoever replaces them needs the room. The note keeps the rest exact: what such a Pod used is
-/// given back now, and not once more when it goes.
-pub fn write_off(quota: &mut Value, pods: &[Value], now: Timestamp) {
-    let overdue = pods.iter().filter(|pod| !crate::pod::says_ended(pod) && is_overdue(pod, now)).map(meta::uid);
-    let uids: Vec<&str> = overdue.take(MAX_WRITTEN_OFF).collect();
+/// Marks Pods whose deletion is overdue by more than their grace period as no longer counted.
+///
+/// Upstream also stops counting them: usually their node is lost and their replacements need the
+/// quota. Recording their UIDs in an annotation prevents releasing their usage a second time when
+/// they are removed.
+pub fn release_overdue_pods(quota: &mut Value, pods: &[Value], now: Timestamp) {
+    let overdue = pods.iter().filter(|pod| !crate::pod::is_terminal_json(pod) && is_overdue(pod, now)).map(meta::uid);
+    let uids: Vec<&str> = overdue.take(MAX_RELEASED_PODS).collect();
     if !uids.is_empty() {
-        quota["metadata"]["annotations"][WRITTEN_OFF] = json!(uids.join(","));
+        quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION] = json!(uids.join(","));
     } else if let Some(annotations) = quota.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
-        annotations.remove(WRITTEN_OFF);
+        annotations.remove(RELEASED_PODS_ANNOTATION);
     }
 }
 
@@ -200,48 +205,49 @@ fn is_overdue(pod: &Value, now: Timestamp) -> bool {
     end.is_some_and(|end| now.duration_since(end) > grace)
 }
 
-fn is_written_off(quota: &Value, object: &Value) -> bool {
-    let noted = quota["metadata"]["annotations"][WRITTEN_OFF].as_str().filter(|noted| !noted.is_empty());
-    noted.is_some_and(|noted| noted.split(',').any(|uid| uid == meta::uid(object)))
+fn is_released(quota: &Value, object: &Value) -> bool {
+    let uids = quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION].as_str().filter(|uids| !uids.is_empty());
+    uids.is_some_and(|uids| uids.split(',').any(|uid| uid == meta::uid(object)))
 }
 
-/// The whole `status` of a quota for these amounts in use.
+/// Builds the quota's `status` for the given usage.
 pub fn status(quota: &Value, used: &Amounts) -> Value {
     let used = hard(quota).into_keys().map(|name| {
         let amount = used.get(&name).copied().unwrap_or_default();
-        let text = print(&name, amount);
+        let text = format_amount(&name, amount);
         (name, json!(text))
     });
     json!({"hard": quota["spec"]["hard"], "used": used.collect::<Map>()})
 }
 
-/// What `status.used` becomes when an object changes from `old` to `new` (None: it is not there). `Ok(None)` when the quota is not
-/// concerned.
+/// Computes `status.used` after an object changes from `old` to `new`, where `None` means it does
+/// not exist. Returns `Ok(None)` if usage is unchanged.
 ///
 /// # Errors
-/// Why there is no room, as the message of a 403 says it.
+///
+/// Returns [`QuotaError::Exceeded`] if an increase would exceed a hard limit.
 pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Value>) -> Result<Option<Amounts>, QuotaError> {
-    let (before, after) = (share(quota, kind, old), share(quota, kind, new));
+    let (before, after) = (charged_usage(quota, kind, old), charged_usage(quota, kind, new));
     let mut used = pod_resources::amounts(&quota["status"]["used"]);
     let hard = hard(quota);
     let (mut changed, mut exceeded) = (false, Vec::new());
     for name in hard.keys() {
         let amount = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
-        let more = Quantity { nano: amount(&after).nano - amount(&before).nano };
-        if more.nano == 0 {
+        let delta = Quantity { nano: amount(&after).nano - amount(&before).nano };
+        if delta.nano == 0 {
             continue;
         }
         changed = true;
         let in_use = amount(&used);
-        let sum = Quantity { nano: in_use.plus(more).nano.max(0) };
-        if more.nano > 0 && sum > amount(&hard) {
-            exceeded.push((name.as_str(), more, in_use, amount(&hard)));
+        let sum = Quantity { nano: in_use.plus(delta).nano.max(0) };
+        if delta.nano > 0 && sum > amount(&hard) {
+            exceeded.push((name.as_str(), delta, in_use, amount(&hard)));
         }
         used.insert(name.clone(), sum);
     }
     if !exceeded.is_empty() {
-        let list = |which: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
-            exceeded.iter().map(|row| format!("{}={}", row.0, print(row.0, which(row)))).collect::<Vec<_>>().join(",")
+        let list = |column: fn(&(&str, Quantity, Quantity, Quantity)) -> Quantity| {
+            exceeded.iter().map(|row| format!("{}={}", row.0, format_amount(row.0, column(row)))).collect::<Vec<_>>().join(",")
         };
         let (requested, in_use, limited) = (list(|row| row.1), list(|row| row.2), list(|row| row.3));
         return Err(QuotaError::Exceeded { quota: meta::name(quota).to_owned(), requested, used: in_use, limited });
@@ -249,13 +255,14 @@ pub fn charge(quota: &Value, kind: &Kind, old: Option<&Value>, new: Option<&Valu
     Ok(changed.then_some(used))
 }
 
-/// Refuses a Pod, new to the quota, that the quota counts and whose containers do not state the cpu and memory that it limits: nobody could
-/// tell what the Pod uses.
+/// Checks that a Pod entering the quota's scope specifies the CPU and memory amounts that the quota
+/// limits. Its usage cannot be computed otherwise.
 ///
 /// # Errors
-/// What is not stated, and by whom, as the message of a 403 says it.
-pub fn stated(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), QuotaError> {
-    if !kind.strategy.quota.has_pod_scopes || !counts(quota, kind, pod) {
+///
+/// Returns [`QuotaError::MissingResources`] with the missing resources and containers.
+pub fn check_required_resources(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), QuotaError> {
+    if !kind.strategy.quota.has_pod_scopes || !matches_scopes(quota, kind, pod) {
         return Ok(());
     }
     let spec = &pod["spec"];
@@ -277,35 +284,38 @@ pub fn stated(quota: &Value, kind: &Kind, pod: &Value) -> Result<(), QuotaError>
     if missing.is_empty() {
         return Ok(());
     }
-    let named = |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
-    let list: Vec<String> = missing.iter().map(|(name, containers)| format!("{name} for: {}", named(containers))).collect();
+    let join_names = |containers: &BTreeSet<&str>| containers.iter().copied().collect::<Vec<_>>().join(",");
+    let list: Vec<String> = missing.iter().map(|(name, containers)| format!("{name} for: {}", join_names(containers))).collect();
     Err(QuotaError::MissingResources { quota: meta::name(quota).to_owned(), missing: list })
 }
 
-/// Whether a creation that `before` refused may succeed under `after` (None: the quota is gone): something has become free.
-pub fn has_more_room(before: &Value, after: Option<&Value>) -> bool {
+/// Returns true if a create rejected under `before` might succeed under `after` (`None` if the
+/// quota was deleted).
+pub fn has_more_capacity(before: &Value, after: Option<&Value>) -> bool {
     let Some(after) = after else { return true };
     if before["spec"]["scopes"] != after["spec"]["scopes"] || before["spec"]["scopeSelector"] != after["spec"]["scopeSelector"] {
         return true;
     }
-    let room = |quota: &Value, name: &str| {
+    let remaining = |quota: &Value, name: &str| {
         let used = pod_resources::amounts(&quota["status"]["used"]).get(name).copied().unwrap_or_default();
         hard(quota).get(name).map(|hard| hard.nano - used.nano)
     };
-    hard(before).keys().any(|name| match (room(before, name), room(after, name)) {
+    hard(before).keys().any(|name| match (remaining(before, name), remaining(after, name)) {
         (Some(before), Some(after)) => after > before,
         (Some(_), None) => true,
         (None, _) => false,
     })
 }
 
-/// Bytes in the binary spelling where that is exact and no longer than the decimal one (a sum does not remember how its parts were
-/// written), everything else decimal.
-pub(crate) fn print(name: &str, amount: Quantity) -> String {
+/// Formats an amount of resource `name`.
+///
+/// Sums lose their original format, so byte amounts use a binary suffix if that is exact and no
+/// longer than the decimal form. Everything else is decimal.
+pub(crate) fn format_amount(name: &str, amount: Quantity) -> String {
     let decimal = amount.to_string();
     let bytes = ["memory", "storage", "hugepages-"].iter().any(|part| name.contains(part)) && !name.contains("claims");
     let value = amount.value();
-    if !bytes || !amount.whole() || value == 0 || value % 1024 != 0 {
+    if !bytes || !amount.is_integer() || value == 0 || value % 1024 != 0 {
         return decimal;
     }
     let binary = quantity::canonical(&format!("{}Ki", value / 1024)).unwrap_or_else(|_| decimal.clone());

@@ -1,4 +1,4 @@
-//! Tables of what a quota counts, charges and refuses.
+//! Tests for quota usage, scopes and limits.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -14,17 +14,17 @@ fn pod(requests: Value, limits: Value) -> Value {
     json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "resources": {"requests": requests, "limits": limits}}]}})
 }
 
-fn texts(amounts: &Amounts) -> Vec<String> {
-    amounts.iter().map(|(name, amount)| format!("{name}={}", print(name, *amount))).collect()
+fn format_amounts(amounts: &Amounts) -> Vec<String> {
+    amounts.iter().map(|(name, amount)| format!("{name}={}", format_amount(name, *amount))).collect()
 }
 
 #[test]
-fn a_running_pod_uses_what_it_asks_for_and_an_ended_one_only_its_name() {
+fn terminal_pod_only_counts_as_object() {
     let kind = by_kind("v1", "Pod").unwrap();
     let mut object = pod(json!({"cpu": "500m", "memory": "1Gi", "example.com/gpu": "2"}), json!({"memory": "2Gi", "example.com/gpu": "2"}));
     object["spec"]["initContainers"] = json!([{"name": "i", "resources": {"requests": {"cpu": "2"}}}]);
     assert_eq!(
-        texts(&usage(kind, &object)),
+        format_amounts(&usage(kind, &object)),
         [
             "count/pods=1",
             "cpu=2",
@@ -38,20 +38,20 @@ fn a_running_pod_uses_what_it_asks_for_and_an_ended_one_only_its_name() {
         ]
     );
     object["status"] = json!({"phase": "Failed"});
-    assert_eq!(texts(&usage(kind, &object)), ["count/pods=1"]);
+    assert_eq!(format_amounts(&usage(kind, &object)), ["count/pods=1"]);
     let job = by_kind("batch/v1", "Job").unwrap();
-    assert_eq!(texts(&usage(job, &json!({}))), ["count/jobs.batch=1"]);
+    assert_eq!(format_amounts(&usage(job, &json!({}))), ["count/jobs.batch=1"]);
     let secret = by_kind("v1", "Secret").unwrap();
-    assert_eq!(texts(&usage(secret, &json!({}))), ["count/secrets=1", "secrets=1"]);
+    assert_eq!(format_amounts(&usage(secret, &json!({}))), ["count/secrets=1", "secrets=1"]);
 }
 
 #[test]
-fn room_is_charged_and_given_back() {
+fn charges_and_releases_usage() {
     let kind = by_kind("v1", "Pod").unwrap();
     let object = pod(json!({"cpu": "1"}), json!({}));
     let mut ended = object.clone();
     ended["status"] = json!({"phase": "Succeeded"});
-    let with =
+    let quota_with =
         |pods: &str, cpu: &str| quota(json!({"pods": "2", "requests.cpu": "2"}), json!({"pods": pods, "requests.cpu": cpu}), json!({}));
     // (used before, old, new, used after)
     let rows = [
@@ -61,59 +61,60 @@ fn room_is_charged_and_given_back() {
         (("0", "0"), Some(&object), None, "pods=0,requests.cpu=0"),
     ];
     for ((pods, cpu), old, new, expected) in rows {
-        let after = charge(&with(pods, cpu), kind, old, new).unwrap().unwrap();
-        assert_eq!(texts(&after).join(","), expected);
+        let after = charge(&quota_with(pods, cpu), kind, old, new).unwrap().unwrap();
+        assert_eq!(format_amounts(&after).join(","), expected);
     }
-    assert_eq!(charge(&with("2", "2"), kind, Some(&object), Some(&object)), Ok(None), "nothing changes");
-    assert_eq!(charge(&with("2", "2"), kind, Some(&ended), None), Ok(None), "it gave back its share when it ended");
+    assert_eq!(charge(&quota_with("2", "2"), kind, Some(&object), Some(&object)), Ok(None), "nothing changes");
+    assert_eq!(charge(&quota_with("2", "2"), kind, Some(&ended), None), Ok(None), "usage was released when the Pod finished");
     assert_eq!(
-        charge(&with("1", "1500m"), kind, None, Some(&object)).unwrap_err().to_string(),
+        charge(&quota_with("1", "1500m"), kind, None, Some(&object)).unwrap_err().to_string(),
         "exceeded quota: q, requested: requests.cpu=1, used: requests.cpu=1500m, limited: requests.cpu=2"
     );
     assert_eq!(
-        charge(&with("2", "2"), kind, None, Some(&object)).unwrap_err().to_string(),
+        charge(&quota_with("2", "2"), kind, None, Some(&object)).unwrap_err().to_string(),
         "exceeded quota: q, requested: pods=1,requests.cpu=1, used: pods=2,requests.cpu=2, limited: pods=2,requests.cpu=2"
     );
-    let silent = pod(json!({}), json!({}));
-    assert_eq!(stated(&with("0", "0"), kind, &silent).unwrap_err().to_string(), "failed quota: q: must specify requests.cpu for: c");
+    let no_requests = pod(json!({}), json!({}));
+    assert_eq!(check_required_resources(&quota_with("0", "0"), kind, &no_requests).unwrap_err().to_string(), "failed quota: q: must specify requests.cpu for: c");
     let over = quota(json!({"pods": "1"}), json!({"pods": "3"}), json!({}));
-    assert_eq!(texts(&charge(&over, kind, Some(&object), None).unwrap().unwrap()), ["pods=2"], "giving back is never refused");
+    assert_eq!(format_amounts(&charge(&over, kind, Some(&object), None).unwrap().unwrap()), ["pods=2"], "releasing usage always succeeds");
 }
 
-/// Its node is lost: who replaces it needs the room.
+/// The replacement for a Pod on a lost node needs that Pod's quota.
 #[test]
-fn a_pod_that_should_be_gone_is_written_off_once() {
+fn releases_overdue_pod_once() {
     let kind = by_kind("v1", "Pod").unwrap();
-    let going = |uid: &str, grace: i64, phase: &str| {
+    let terminating = |uid: &str, grace: i64, phase: &str| {
         let mut pod = pod(json!({"cpu": "1"}), json!({}));
         pod["metadata"] =
             json!({"name": uid, "uid": uid, "deletionTimestamp": "2026-01-01T00:00:30Z", "deletionGracePeriodSeconds": grace});
         pod["status"] = json!({"phase": phase});
         pod
     };
-    let mut stays = pod(json!({"cpu": "1"}), json!({}));
-    stays["metadata"]["uid"] = json!("stays");
-    let pods = [going("a", 30, "Running"), going("b", 30, "Pending"), going("slow", 60, "Running"), going("ended", 30, "Failed"), stays];
+    let mut active = pod(json!({"cpu": "1"}), json!({}));
+    active["metadata"]["uid"] = json!("stays");
+    let pods = [terminating("a", 30, "Running"), terminating("b", 30, "Pending"), terminating("slow", 60, "Running"), terminating("ended", 30, "Failed"), active];
     let hard = json!({"pods": "5", "count/pods": "9", "requests.cpu": "5"});
     let mut quota = quota(hard, json!({"pods": "4", "count/pods": "5", "requests.cpu": "4"}), json!({}));
-    // (time, UIDs in the note)
-    for (now, noted) in [("00:01:00", Value::Null), ("00:01:31", json!("a,b,slow")), ("00:01:01", json!("a,b"))] {
-        write_off(&mut quota, &pods, format!("2026-01-01T{now}Z").parse().unwrap());
-        assert_eq!(quota["metadata"]["annotations"][WRITTEN_OFF], noted, "{now}");
+    // (time, UIDs in the annotation)
+    for (now, expected) in [("00:01:00", Value::Null), ("00:01:31", json!("a,b,slow")), ("00:01:01", json!("a,b"))] {
+        release_overdue_pods(&mut quota, &pods, format!("2026-01-01T{now}Z").parse().unwrap());
+        assert_eq!(quota["metadata"]["annotations"][RELEASED_PODS_ANNOTATION], expected, "{now}");
     }
-    assert_eq!(texts(&share(&quota, kind, Some(&pods[0]))), ["count/pods=1"]);
-    assert_eq!(texts(&share(&quota, kind, Some(&pods[2]))), ["count/pods=1", "pods=1", "requests.cpu=1"]);
-    // It ends after all, or goes, also with another grace period: only its name becomes free.
-    let mut forced = going("a", 0, "Running");
+    assert_eq!(format_amounts(&charged_usage(&quota, kind, Some(&pods[0]))), ["count/pods=1"]);
+    assert_eq!(format_amounts(&charged_usage(&quota, kind, Some(&pods[2]))), ["count/pods=1", "pods=1", "requests.cpu=1"]);
+    // When a released Pod finishes or is removed, even with a different grace period, only
+    // `count/pods` can change.
+    let mut forced = terminating("a", 0, "Running");
     forced["metadata"]["deletionTimestamp"] = json!("2026-01-01T09:00:00Z");
-    assert_eq!(charge(&quota, kind, Some(&pods[0]), Some(&going("a", 30, "Failed"))), Ok(None));
-    assert_eq!(texts(&charge(&quota, kind, Some(&forced), None).unwrap().unwrap()), ["count/pods=4", "pods=4", "requests.cpu=4"]);
-    write_off(&mut quota, &pods[3..], "2026-01-01T10:00:00Z".parse().unwrap());
+    assert_eq!(charge(&quota, kind, Some(&pods[0]), Some(&terminating("a", 30, "Failed"))), Ok(None));
+    assert_eq!(format_amounts(&charge(&quota, kind, Some(&forced), None).unwrap().unwrap()), ["count/pods=4", "pods=4", "requests.cpu=4"]);
+    release_overdue_pods(&mut quota, &pods[3..], "2026-01-01T10:00:00Z".parse().unwrap());
     assert_eq!(quota["metadata"]["annotations"], json!({}));
 }
 
 #[test]
-fn scopes_choose_pods() {
+fn scopes_select_pods() {
     let kind = by_kind("v1", "Pod").unwrap();
     let plain = pod(json!({}), json!({}));
     let mut urgent = pod(json!({"cpu": "1"}), json!({}));
@@ -137,56 +138,56 @@ fn scopes_choose_pods() {
     ];
     for (spec, counts_plain, counts_urgent) in rows {
         let quota = quota(json!({"pods": "1"}), json!({}), spec.clone());
-        assert_eq!((counts(&quota, kind, &plain), counts(&quota, kind, &urgent)), (counts_plain, counts_urgent), "{spec}");
+        assert_eq!((matches_scopes(&quota, kind, &plain), matches_scopes(&quota, kind, &urgent)), (counts_plain, counts_urgent), "{spec}");
     }
     let scoped = quota(json!({"count/secrets": "1"}), json!({}), json!({"scopes": ["BestEffort"]}));
-    assert!(!counts(&scoped, by_kind("v1", "Secret").unwrap(), &json!({})));
+    assert!(!matches_scopes(&scoped, by_kind("v1", "Secret").unwrap(), &json!({})));
 }
 
 #[test]
-fn more_room_is_seen() {
-    let with = |hard: &str, used: &str| quota(json!({"pods": hard}), json!({"pods": used}), json!({}));
+fn detects_increased_capacity() {
+    let quota_with = |hard: &str, used: &str| quota(json!({"pods": hard}), json!({"pods": used}), json!({}));
     let rows = [
-        (with("2", "2"), Some(with("2", "1")), true),
-        (with("2", "2"), Some(with("3", "2")), true),
-        (with("2", "1"), Some(with("2", "2")), false),
-        (with("2", "2"), Some(with("2", "2")), false),
-        (with("2", "2"), None, true),
-        (with("2", "2"), Some(quota(json!({}), json!({}), json!({}))), true),
+        (quota_with("2", "2"), Some(quota_with("2", "1")), true),
+        (quota_with("2", "2"), Some(quota_with("3", "2")), true),
+        (quota_with("2", "1"), Some(quota_with("2", "2")), false),
+        (quota_with("2", "2"), Some(quota_with("2", "2")), false),
+        (quota_with("2", "2"), None, true),
+        (quota_with("2", "2"), Some(quota(json!({}), json!({}), json!({}))), true),
     ];
     for (before, after, expected) in rows {
-        assert_eq!(has_more_room(&before, after.as_ref()), expected, "{before} {after:?}");
+        assert_eq!(has_more_capacity(&before, after.as_ref()), expected, "{before} {after:?}");
     }
 }
 
 #[test]
-fn a_quota_is_counted_when_every_limit_has_its_amount() {
+fn recorded_usage_requires_every_limit() {
     let object = quota(json!({"pods": "2", "requests.memory": "1Gi"}), json!({"pods": "1"}), json!({}));
-    assert!(!counted(&object));
+    assert!(!has_recorded_usage(&object));
     let used = Amounts::from([("requests.memory".to_owned(), Quantity::parse("512Mi").unwrap()), ("other".to_owned(), one())]);
     let status = status(&object, &used);
     assert_eq!(status, json!({"hard": {"pods": "2", "requests.memory": "1Gi"}, "used": {"pods": "0", "requests.memory": "512Mi"}}));
-    assert!(counted(&json!({"spec": object["spec"], "status": status})));
+    assert!(has_recorded_usage(&json!({"spec": object["spec"], "status": status})));
 }
 
 #[test]
-fn bytes_are_written_as_people_write_them() {
+fn formats_bytes_with_shortest_suffix() {
     for text in ["1Gi", "600Mi", "1536Mi", "1000Mi", "800M", "3G", "100k", "0", "1023"] {
-        assert_eq!(print("requests.memory", Quantity::parse(text).unwrap()), text);
+        assert_eq!(format_amount("requests.memory", Quantity::parse(text).unwrap()), text);
     }
-    assert_eq!(print("requests.cpu", Quantity::parse("1024").unwrap()), "1024");
+    assert_eq!(format_amount("requests.cpu", Quantity::parse("1024").unwrap()), "1024");
 }
 
 #[test]
-fn containers_that_do_not_state_an_amount_are_named_in_order() {
+fn lists_containers_missing_resources_in_order() {
     let quota = quota(json!({"limits.cpu": "2", "requests.memory": "1Gi"}), json!({"limits.cpu": "0", "requests.memory": "0"}), json!({}));
     let mut object = pod(json!({"memory": "1"}), json!({}));
     object["spec"]["initContainers"] = json!([{"name": "b"}, {"name": "a"}]);
     let kind = by_kind("v1", "Pod").unwrap();
-    let refused = "failed quota: q: must specify limits.cpu for: a,b,c; requests.memory for: a,b";
-    assert_eq!(stated(&quota, kind, &object).unwrap_err().to_string(), refused);
+    let expected = "failed quota: q: must specify limits.cpu for: a,b,c; requests.memory for: a,b";
+    assert_eq!(check_required_resources(&quota, kind, &object).unwrap_err().to_string(), expected);
     let mut scoped = quota.clone();
     scoped["spec"]["scopes"] = json!(["Terminating"]);
-    assert_eq!(stated(&scoped, kind, &object), Ok(()), "a quota that does not count the Pod");
-    assert_eq!(stated(&quota, by_kind("batch/v1", "Job").unwrap(), &object), Ok(()));
+    assert_eq!(check_required_resources(&scoped, kind, &object), Ok(()), "a quota that does not count the Pod");
+    assert_eq!(check_required_resources(&quota, by_kind("batch/v1", "Job").unwrap(), &object), Ok(()));
 }

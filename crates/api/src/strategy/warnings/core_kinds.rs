@@ -1,13 +1,12 @@
-//! `Warning` headers for what is allowed but likely unintended in Secrets, Services and claims.
-//!
-//! In: a prepared object. Out: one sentence per surprise. Never: an error, a secret.
+//! Warnings for valid but likely unintended Secrets, Services and claims. They never include secret
+//! data.
 
-use crate::{admission::storage_class::OLD_CLASS, meta, quantity::Quantity};
+use crate::{admission::storage_class::LEGACY_CLASS_ANNOTATION, meta, quantity::Quantity};
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use piecework_json::Value;
 
 pub(crate) fn check_secret(secret: &Value) -> Vec<String> {
-    if secret["type"] == "kubernetes.io/tls" { key_pair(&secret["data"]).into_iter().collect() } else { vec![] }
+    if secret["type"] == "kubernetes.io/tls" { check_key_pair(&secret["data"]).into_iter().collect() } else { vec![] }
 }
 
 pub(crate) fn check_service(service: &Value) -> Vec<String> {
@@ -24,24 +23,24 @@ pub(crate) fn check_service(service: &Value) -> Vec<String> {
 
 pub(crate) fn check_claim(claim: &Value) -> Vec<String> {
     let mut warnings = vec![];
-    if meta::annotations(claim).is_some_and(|all| all.contains_key(OLD_CLASS)) {
-        warnings.push(format!("metadata.annotations[{OLD_CLASS}]: deprecated since v1.8; use \"storageClassName\" attribute instead"));
+    if meta::annotations(claim).is_some_and(|all| all.contains_key(LEGACY_CLASS_ANNOTATION)) {
+        warnings.push(format!("metadata.annotations[{LEGACY_CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"));
     }
     for field in ["requests", "limits"] {
         let amount = claim["spec"]["resources"][field]["storage"].as_str().unwrap_or("0");
-        if Quantity::parse(amount).is_ok_and(|parsed| !parsed.whole()) {
+        if Quantity::parse(amount).is_ok_and(|parsed| !parsed.is_integer()) {
             warnings.push(format!("spec.resources.{field}[storage]: fractional byte value {amount:?} is invalid, must be an integer"));
         }
     }
     warnings
 }
 
-/// Whether certificate and key are there at all; whether they belong together is not looked at.
-fn key_pair(data: &Value) -> Option<String> {
-    let types = |key: &str| blocks(&BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default());
+/// Checks that a certificate and a key are present, without verifying that they match.
+fn check_key_pair(data: &Value) -> Option<String> {
+    let types = |key: &str| pem_block_types(&BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default());
     let (certificate, key) = (types("tls.crt"), types("tls.key"));
     let is_key = |name: &String| name.ends_with("PRIVATE KEY");
-    let why = if !certificate.iter().any(|name| name == "CERTIFICATE") {
+    let message = if !certificate.iter().any(|name| name == "CERTIFICATE") {
         match certificate.as_slice() {
             [] => "failed to find any PEM data in certificate input".to_owned(),
             [one] if is_key(one) => {
@@ -65,11 +64,11 @@ fn key_pair(data: &Value) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("tls: {why}"))
+    Some(format!("tls: {message}"))
 }
 
-/// Types of the PEM blocks in a text.
-fn blocks(text: &[u8]) -> Vec<String> {
+/// Returns the types of the PEM blocks in `text`.
+fn pem_block_types(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     text.lines().filter_map(|line| Some(line.trim().strip_prefix("-----BEGIN ")?.strip_suffix("-----")?.to_owned())).collect()
 }
@@ -82,7 +81,7 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn table() {
+    fn warns_about_secrets_and_claims() {
         let pem = |name: &str| BASE64.encode(format!("-----BEGIN {name}-----\nAA==\n-----END {name}-----\n"));
         let tls = |certificate: String, key: String| json!({"type": "kubernetes.io/tls", "data": {"tls.crt": certificate, "tls.key": key}});
         let claim = |amount: &str| json!({"spec": {"resources": {"requests": {"storage": amount}}}});

@@ -1,6 +1,4 @@
-//! What is allowed but likely not meant: texts for `Warning` headers (spec/jobs.md 2.3).
-//!
-//! In: a prepared Job or CronJob. Out: one sentence per surprise, starting with the field. Never: an error, a change.
+//! `Warning` headers for settings that are valid but likely unintended (spec/jobs.md 2.3).
 
 mod core_kinds;
 mod path_overlaps;
@@ -18,8 +16,8 @@ pub const TRACKABLE_COMPLETIONS: i64 = 100_000;
 /// See [`TRACKABLE_COMPLETIONS`].
 pub const TRACKABLE_PARALLELISM: i64 = 10_000;
 
-/// Owner references that were there more than once and were united, by their uids.
-pub fn repeated_owners(uids: &[String]) -> Option<String> {
+/// Builds the warning for duplicate owner references with the given UIDs.
+pub fn duplicate_owners(uids: &[String]) -> Option<String> {
     let list = uids.join(", ");
     (!uids.is_empty()).then(|| {
         format!(
@@ -29,37 +27,38 @@ pub fn repeated_owners(uids: &[String]) -> Option<String> {
     })
 }
 
-/// A new Job.
-pub fn job(job: &Value) -> Vec<String> {
-    named(job).into_iter().chain(job_spec(&job["spec"], "spec")).collect()
+/// Returns the warnings for a new Job.
+pub fn check_job(job: &Value) -> Vec<String> {
+    check_name(job).into_iter().chain(check_job_spec(&job["spec"], "spec")).collect()
 }
 
-/// A new CronJob.
-pub fn cron_job(cron_job: &Value) -> Vec<String> {
-    named(cron_job).into_iter().chain(job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")).collect()
+/// Returns the warnings for a new CronJob.
+pub fn check_cron_job(cron_job: &Value) -> Vec<String> {
+    check_name(cron_job).into_iter().chain(check_job_spec(&cron_job["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")).collect()
 }
 
 pub(crate) fn check_job_update(job: &Value, generation_changed: bool) -> Vec<String> {
-    if generation_changed { job_spec(&job["spec"], "spec") } else { vec![] }
+    if generation_changed { check_job_spec(&job["spec"], "spec") } else { vec![] }
 }
 
 pub(crate) fn check_cron_job_update(cron_job: &Value, generation_changed: bool) -> Vec<String> {
     let spec = &cron_job["spec"]["jobTemplate"]["spec"];
-    let mut warnings = if generation_changed { job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
-    warnings.extend(zone_in_schedule(cron_job));
+    let mut warnings = if generation_changed { check_job_spec(spec, "spec.jobTemplate.spec") } else { vec![] };
+    warnings.extend(check_schedule_zone(cron_job));
     warnings
 }
 
 pub(crate) fn check_pod_template(object: &Value) -> Vec<String> {
-    pod::template(&object["template"], "template.")
+    pod::check_template(&object["template"], "template.")
 }
 
 pub(crate) fn check_pod_template_update(object: &Value, generation_changed: bool) -> Vec<String> {
     if generation_changed { check_pod_template(object) } else { vec![] }
 }
 
-/// A zone inside the schedule of a CronJob, which only those may keep that had one before. The path is upstream's.
-pub fn zone_in_schedule(cron_job: &Value) -> Option<String> {
+/// Warns about a time zone prefix in a schedule, which only existing CronJobs may keep. The doubled
+/// `spec.spec` matches upstream.
+pub fn check_schedule_zone(cron_job: &Value) -> Option<String> {
     let zoned = cron_job["spec"]["schedule"].as_str().is_some_and(cron::mentions_zone);
     zoned.then(|| {
         "cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, \
@@ -68,25 +67,25 @@ pub fn zone_in_schedule(cron_job: &Value) -> Option<String> {
     })
 }
 
-fn named(object: &Value) -> Option<String> {
-    let wrong = names::dns_label(meta::name(object));
-    (!wrong.is_empty()).then(|| {
-        let why = wrong.join(" ");
+fn check_name(object: &Value) -> Option<String> {
+    let errors = names::dns_label(meta::name(object));
+    (!errors.is_empty()).then(|| {
+        let detail = errors.join(" ");
         format!(
-            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{why}]"
+            "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{detail}]"
         )
     })
 }
 
-/// The spec of a Job at `path`: whether its progress fits its status, and its template.
-pub fn job_spec(spec: &Value, path: &str) -> Vec<String> {
+/// Returns the warnings for the Job spec at `path`, including its Pod template.
+pub fn check_job_spec(spec: &Value, path: &str) -> Vec<String> {
     let above = |field: &str, limit: i64| spec[field].as_i64().is_some_and(|n| n > limit);
-    let many = above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
-    let untrackable = (many && spec["completionMode"] == "Indexed").then(|| {
+    let exceeds_limits = above("completions", TRACKABLE_COMPLETIONS) && above("parallelism", TRACKABLE_PARALLELISM);
+    let untrackable = (exceeds_limits && spec["completionMode"] == "Indexed").then(|| {
         format!(
             "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
              Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         )
     });
-    untrackable.into_iter().chain(pod::template(&spec["template"], &format!("{path}.template."))).collect()
+    untrackable.into_iter().chain(pod::check_template(&spec["template"], &format!("{path}.template."))).collect()
 }

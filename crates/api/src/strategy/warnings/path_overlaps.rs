@@ -1,20 +1,20 @@
-//! Files of one volume that hide each other: two at one path, or one where another needs a directory. And sources that give no file.
-//!
-//! In: a Pod's spec. Out: texts for `Warning` headers, in upstream's words. Never: an error.
+//! Warnings for overlapping file paths and empty sources in volumes, in upstream's wording.
 
 use piecework_json::Value;
 
-use crate::status::shortened;
+use crate::status::abbreviate;
 
-/// Files of a volume that are compared with each other, and sentences: more would not be sent anyway.
-const COMPARED_FILES: usize = 100;
+/// Limits both the files compared per volume and the number of warnings. More would not be sent
+/// anyway.
+const MAX_COMPARED_FILES: usize = 100;
 
-/// A kind of volume or source, and its name if it has one. Texts are made of it only for what overlaps: every new Pod comes here.
+/// A source's type and optional name. It is only formatted on an overlap, because this runs for
+/// every new Pod.
 type Origin<'a> = (&'static str, Option<&'a str>);
 
 struct File<'a> {
     path: &'a str,
-    /// None where that goes without saying.
+    /// The file's source in a projected volume, or `None` in other volumes.
     from: Option<Origin<'a>>,
 }
 
@@ -23,68 +23,68 @@ impl<'a> File<'a> {
         File { path: item["path"].as_str().unwrap_or_default().trim_end_matches('/'), from }
     }
 
-    fn shown(&self) -> String {
-        let path = shortened(self.path);
-        self.from.map_or_else(|| format!("{path:?}"), |from| format!("{path:?} ({})", described(from)))
+    fn describe(&self) -> String {
+        let path = abbreviate(self.path);
+        self.from.map_or_else(|| format!("{path:?}"), |from| format!("{path:?} ({})", format_origin(from)))
     }
 }
 
-fn described((kind, name): Origin) -> String {
-    name.map_or_else(|| kind.to_owned(), |name| format!("{kind} {:?}", shortened(name)))
+fn format_origin((kind, name): Origin) -> String {
+    name.map_or_else(|| kind.to_owned(), |name| format!("{kind} {:?}", abbreviate(name)))
 }
 
 fn items<'a>(source: &'a Value, from: Option<Origin<'a>>) -> Vec<File<'a>> {
     source["items"].as_array().into_iter().flatten().map(|item| File::new(item, from)).collect()
 }
 
-fn named<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origin<'a> {
+fn named_origin<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origin<'a> {
     (kind, Some(source[field].as_str().unwrap_or_default()))
 }
 
-fn projected(source: &Value) -> Vec<File<'_>> {
+fn projected_files(source: &Value) -> Vec<File<'_>> {
     let (config, secret, token) = (&source["configMap"], &source["secret"], &source["serviceAccountToken"]);
-    let mut files = items(config, Some(named("ConfigMap", config, "name")));
-    files.extend(items(secret, Some(named("Secret", secret, "name"))));
+    let mut files = items(config, Some(named_origin("ConfigMap", config, "name")));
+    files.extend(items(secret, Some(named_origin("Secret", secret, "name"))));
     files.extend(items(&source["downwardAPI"], Some(("DownwardAPI", None))));
     files.extend(token["path"].is_string().then(|| File::new(token, Some(("ServiceAccountToken", None)))));
     files
 }
 
-/// Pairs of files of which one is at, above or below the other.
-fn overlaps(files: &[File]) -> Vec<String> {
-    let below = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    let mut found = vec![];
-    for (at, file) in files.iter().enumerate().take(COMPARED_FILES).filter(|(_, file)| !file.path.is_empty()) {
-        let overlap = |other: &&File| !other.path.is_empty() && (below(other.path, file.path) || below(file.path, other.path));
-        for other in files[..at].iter().filter(overlap) {
-            found.push(format!("{} with {}", file.shown(), other.shown()));
+/// Describes each pair of files whose paths are equal or nested.
+fn find_overlaps(files: &[File]) -> Vec<String> {
+    let is_within = |inner: &str, outer: &str| inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+    let mut warnings = vec![];
+    for (index, file) in files.iter().enumerate().take(MAX_COMPARED_FILES).filter(|(_, file)| !file.path.is_empty()) {
+        let overlap = |other: &&File| !other.path.is_empty() && (is_within(other.path, file.path) || is_within(file.path, other.path));
+        for other in files[..index].iter().filter(overlap) {
+            warnings.push(format!("{} with {}", file.describe(), other.describe()));
         }
     }
-    found
+    warnings
 }
 
-/// All volumes of the Pod.
-pub fn volumes(spec: &Value) -> Vec<String> {
-    let mut found = vec![];
+/// Returns the warnings for all of a Pod's volumes.
+pub fn check_volumes(spec: &Value) -> Vec<String> {
+    let mut warnings = vec![];
     for volume in spec["volumes"].as_array().into_iter().flatten() {
-        if found.len() >= COMPARED_FILES {
+        if warnings.len() >= MAX_COMPARED_FILES {
             break;
         }
-        let name = shortened(volume["name"].as_str().unwrap_or_default());
+        let name = abbreviate(volume["name"].as_str().unwrap_or_default());
         let (config, secret) = (&volume["configMap"], &volume["secret"]);
         let sources = volume["projected"]["sources"].as_array();
         if sources.into_iter().flatten().any(|source| source.as_object().is_some_and(|kinds| kinds.is_empty())) {
-            found.push(format!("volume {name:?} (Projected) has no sources provided"));
+            warnings.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
         for (origin, files) in [
-            (named("ConfigMap", config, "name"), items(config, None)),
-            (named("Secret", secret, "secretName"), items(secret, None)),
+            (named_origin("ConfigMap", config, "name"), items(config, None)),
+            (named_origin("Secret", secret, "secretName"), items(secret, None)),
             (("DownwardAPI", None), items(&volume["downwardAPI"], None)),
-            (("Projected", None), sources.into_iter().flatten().flat_map(projected).collect()),
+            (("Projected", None), sources.into_iter().flatten().flat_map(projected_files).collect()),
         ] {
-            let told = |pair| format!("volume {name:?} ({}): overlapping paths: {pair}", described(origin));
-            found.extend(overlaps(&files).into_iter().map(told));
+            let to_warning = |pair| format!("volume {name:?} ({}): overlapping paths: {pair}", format_origin(origin));
+            warnings.extend(find_overlaps(&files).into_iter().map(to_warning));
         }
     }
-    found
+    warnings
 }

@@ -1,16 +1,13 @@
-//! What is allowed in a Pod or a template but likely not meant, in upstream's order and words (spec/jobs.md 2.3).
-//!
-//! In: a prepared Pod, or a template and what its paths begin with. Out: one sentence per surprise. Never: an error, a word about fields
-//! that
-//! `supported` refuses.
+//! Warnings for Pods and Pod templates, in upstream's order and wording (spec/jobs.md 2.3). Fields
+//! that `supported` rejects are not covered.
 
 use super::{path_overlaps, ports, security};
 use crate::{meta, names, quantity::Quantity};
 use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// Labels of nodes that have another name now.
-const OLD_NODE_LABELS: &[(&str, &str)] = &[
+/// Deprecated node labels.
+const DEPRECATED_NODE_LABELS: &[(&str, &str)] = &[
     ("beta.kubernetes.io/arch", "deprecated since v1.14; use \"kubernetes.io/arch\" instead"),
     ("beta.kubernetes.io/os", "deprecated since v1.14; use \"kubernetes.io/os\" instead"),
     ("failure-domain.beta.kubernetes.io/region", "deprecated since v1.17; use \"topology.kubernetes.io/region\" instead"),
@@ -20,44 +17,44 @@ const OLD_NODE_LABELS: &[(&str, &str)] = &[
     ("scheduler.alpha.kubernetes.io/preferAvoidPods", "deprecated since v1.22; use Taints and Tolerations instead"),
     ("node-role.kubernetes.io/master", "use \"node-role.kubernetes.io/control-plane\" instead"),
 ];
-/// Annotations that fields replaced.
-const OLD_ANNOTATIONS: &[(&str, &str)] = &[
+/// Annotations that have been replaced by fields.
+const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     ("scheduler.alpha.kubernetes.io/critical-pod", "non-functional in v1.16+; use the \"priorityClassName\" field instead"),
     ("security.alpha.kubernetes.io/sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
     ("security.alpha.kubernetes.io/unsafe-sysctls", "non-functional in v1.11+; use the \"sysctls\" field instead"),
 ];
-const OLD_SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
+const SECCOMP_DEPRECATION: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
 
-/// A new Pod.
-pub fn pod(pod: &Value) -> Vec<String> {
-    let wrong = names::dns_label(meta::name(pod));
+/// Returns the warnings for a new Pod.
+pub fn check_pod(pod: &Value) -> Vec<String> {
+    let errors = names::dns_label(meta::name(pod));
     let mut warnings = vec![];
-    if !wrong.is_empty() {
-        let why = wrong.join(" ");
+    if !errors.is_empty() {
+        let message = errors.join(" ");
         warnings.push(format!(
-            "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [{why}]"
+            "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [{message}]"
         ));
     }
-    warnings.extend(template(pod, ""));
+    warnings.extend(check_template(pod, ""));
     warnings
 }
 
-/// A template; `before` is its path with a dot at the end.
-pub fn template(template: &Value, before: &str) -> Vec<String> {
+/// Returns the warnings for a template. `prefix` is its path with a trailing dot.
+pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
     let (annotations, spec) = (&template["metadata"]["annotations"], &template["spec"]);
-    let (noted, path) = (format!("{before}metadata.annotations"), format!("{before}spec"));
+    let (annotations_path, path) = (format!("{prefix}metadata.annotations"), format!("{prefix}spec"));
     let mut warnings = vec![];
-    nodes(spec, &path, &mut warnings);
-    warnings.extend(security::collect(template, before));
-    for (key, why) in OLD_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null()) {
-        warnings.push(format!("{noted}[{key}]: {why}"));
+    check_node_selection(spec, &path, &mut warnings);
+    warnings.extend(security::collect(template, prefix));
+    for (key, message) in DEPRECATED_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null()) {
+        warnings.push(format!("{annotations_path}[{key}]: {message}"));
     }
-    warnings.extend(path_overlaps::volumes(spec));
-    repeated(spec, &path, &mut warnings);
+    warnings.extend(path_overlaps::check_volumes(spec));
+    check_duplicates(spec, &path, &mut warnings);
     let seccomp = |context: &Value, key: &str, warnings: &mut Vec<String>| {
         if context["seccompProfile"].is_null() && !annotations[key].is_null() {
-            warnings.push(format!("{noted}[{key}]: {OLD_SECCOMP}"));
+            warnings.push(format!("{annotations_path}[{key}]: {SECCOMP_DEPRECATION}"));
         }
     };
     seccomp(&spec["securityContext"], "seccomp.security.alpha.kubernetes.io/pod", &mut warnings);
@@ -65,15 +62,15 @@ pub fn template(template: &Value, before: &str) -> Vec<String> {
     for (container, path) in &all {
         let key = format!("container.seccomp.security.alpha.kubernetes.io/{}", text(container, "name"));
         seccomp(&container["securityContext"], &key, &mut warnings);
-        fractions(container, path, &mut warnings);
-        variables(container, path, &mut warnings);
+        check_fractional_bytes(container, path, &mut warnings);
+        check_env(container, path, &mut warnings);
     }
-    ports::all(&all, &mut warnings);
+    ports::check_ports(&all, &mut warnings);
     if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
         warnings.push(format!("{path}.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1"));
     }
-    neighbours(&spec["affinity"], &format!("{path}.affinity"), &mut warnings);
-    addresses(spec, &path, &mut warnings);
+    check_pod_affinity(&spec["affinity"], &format!("{path}.affinity"), &mut warnings);
+    check_addresses(spec, &path, &mut warnings);
     warnings
 }
 
@@ -85,7 +82,7 @@ pub(super) fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
     object[field].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Every container with its path.
+/// Returns every container with its field path.
 pub(super) fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String)> {
     let mut all = vec![];
     for field in ["initContainers", "containers", "ephemeralContainers"] {
@@ -94,43 +91,43 @@ pub(super) fn containers<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, Str
     all
 }
 
-fn old_label(key: &str) -> Option<&'static str> {
-    OLD_NODE_LABELS.iter().find(|(old, _)| *old == key).map(|(_, why)| *why)
+fn label_deprecation(key: &str) -> Option<&'static str> {
+    DEPRECATED_NODE_LABELS.iter().find(|(old, _)| *old == key).map(|(_, message)| *message)
 }
 
-fn nodes(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     for key in spec["nodeSelector"].as_object().into_iter().flat_map(|map| map.keys()) {
-        warnings.extend(old_label(key).map(|why| format!("{path}.nodeSelector[{key}]: {why}")));
+        warnings.extend(label_deprecation(key).map(|message| format!("{path}.nodeSelector[{key}]: {message}")));
     }
-    // Values that no label can have are refused where the term must hold.
-    let mut term = |term: &Value, must_hold: bool, path: &str| {
+    // In required terms, validation already rejects invalid label values.
+    let mut term = |term: &Value, is_required: bool, path: &str| {
         for (index, expression) in list(term, "matchExpressions").iter().enumerate() {
             let (key, path) = (text(expression, "key"), format!("{path}.matchExpressions[{index}]"));
-            warnings.extend(old_label(key).map(|why| format!("{path}.key: {key} is {why}")));
+            warnings.extend(label_deprecation(key).map(|message| format!("{path}.key: {key} is {message}")));
             let values = list(expression, "values").iter().filter_map(Value::as_str).enumerate();
-            for (at, value) in values.filter(|_| !must_hold) {
-                warnings.extend(names::label_value(value).into_iter().map(|why| format!("{path}.values[{at}]: {value} is invalid, {why}")));
+            for (value_index, value) in values.filter(|_| !is_required) {
+                warnings.extend(names::label_value(value).into_iter().map(|message| format!("{path}.values[{value_index}]: {value} is invalid, {message}")));
             }
         }
     };
-    let (affinity, at) = (&spec["affinity"]["nodeAffinity"], format!("{path}.affinity.nodeAffinity"));
+    let (affinity, affinity_path) = (&spec["affinity"]["nodeAffinity"], format!("{path}.affinity.nodeAffinity"));
     for (index, required) in list(&affinity["requiredDuringSchedulingIgnoredDuringExecution"], "nodeSelectorTerms").iter().enumerate() {
-        term(required, true, &format!("{at}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"));
+        term(required, true, &format!("{affinity_path}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"));
     }
     for (index, preferred) in list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
-        term(&preferred["preference"], false, &format!("{at}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"));
+        term(&preferred["preference"], false, &format!("{affinity_path}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"));
     }
     for (index, constraint) in list(spec, "topologySpreadConstraints").iter().enumerate() {
         let (key, path) = (text(constraint, "topologyKey"), format!("{path}.topologySpreadConstraints[{index}]"));
-        warnings.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
+        warnings.extend(label_deprecation(key).map(|message| format!("{path}.topologyKey: {key} is {message}")));
         if constraint["labelSelector"].is_null() {
             warnings.push(format!("{path}.labelSelector: {NO_SELECTOR}"));
         }
     }
 }
 
-/// Entries of lists of which the last one wins.
-fn repeated(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+/// Warns about duplicate host aliases and duplicate or empty pull secret names.
+fn check_duplicates(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     for (field, key) in [("hostAliases", "ip"), ("imagePullSecrets", "name")] {
         let mut seen = BTreeSet::new();
         for (index, item) in list(spec, field).iter().enumerate() {
@@ -144,12 +141,12 @@ fn repeated(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// Nothing has half a byte.
-fn fractions(container: &Value, path: &str, warnings: &mut Vec<String>) {
+/// Warns about fractional byte amounts.
+fn check_fractional_bytes(container: &Value, path: &str, warnings: &mut Vec<String>) {
     for resource in ["memory", "ephemeral-storage"] {
         for field in ["limits", "requests"] {
             let amount = text(&container["resources"][field], resource);
-            if Quantity::parse(amount).is_ok_and(|quantity| !quantity.whole()) {
+            if Quantity::parse(amount).is_ok_and(|quantity| !quantity.is_integer()) {
                 warnings
                     .push(format!("{path}.resources.{field}[{resource}]: fractional byte value {amount:?} is invalid, must be an integer"));
             }
@@ -157,20 +154,20 @@ fn fractions(container: &Value, path: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// A variable may be made of an earlier one with its name.
-fn variables(container: &Value, path: &str, warnings: &mut Vec<String>) {
+/// Warns about a redefined variable, unless it extends the earlier value.
+fn check_env(container: &Value, path: &str, warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (index, variable) in list(container, "env").iter().enumerate() {
         let (name, value) = (text(variable, "name"), text(variable, "value"));
-        let earlier = format!("$({name})");
-        let made_of_it = variable["valueFrom"].is_null() && value != earlier && value.contains(&earlier);
-        if !seen.insert(name) && !made_of_it {
+        let reference = format!("$({name})");
+        let extends_previous = variable["valueFrom"].is_null() && value != reference && value.contains(&reference);
+        if !seen.insert(name) && !extends_previous {
             warnings.push(format!("{path}.env[{index}]: hides previous definition of {name:?}, which may be dropped when using apply"));
         }
     }
 }
 
-fn neighbours(affinity: &Value, path: &str, warnings: &mut Vec<String>) {
+fn check_pod_affinity(affinity: &Value, path: &str, warnings: &mut Vec<String>) {
     for kind in ["podAffinity", "podAntiAffinity"] {
         for (field, inner) in [
             ("requiredDuringSchedulingIgnoredDuringExecution", ""),
@@ -186,20 +183,20 @@ fn neighbours(affinity: &Value, path: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// Addresses have one spelling.
-fn addresses(spec: &Value, path: &str, warnings: &mut Vec<String>) {
+/// Warns about non-canonical IP addresses.
+fn check_addresses(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     let servers = list(&spec["dnsConfig"], "nameservers").iter().enumerate();
     let servers = servers.map(|(index, server)| (format!("{path}.dnsConfig.nameservers[{index}]"), server.as_str().unwrap_or("")));
     let aliases = list(spec, "hostAliases").iter().enumerate();
     let aliases = aliases.map(|(index, alias)| (format!("{path}.hostAliases[{index}].ip"), text(alias, "ip")));
-    for (path, written) in servers.chain(aliases) {
-        let Ok(IpAddr::V6(address)) = written.parse::<IpAddr>() else { continue };
+    for (path, input) in servers.chain(aliases) {
+        let Ok(IpAddr::V6(address)) = input.parse::<IpAddr>() else { continue };
         if let Some(mapped) = address.to_ipv4_mapped() {
             warnings.push(format!(
-                "{path}: non-standard IP address {written:?} will be considered invalid in a future Kubernetes release: use \"{mapped}\""
+                "{path}: non-standard IP address {input:?} will be considered invalid in a future Kubernetes release: use \"{mapped}\""
             ));
-        } else if address.to_string() != written {
-            warnings.push(format!("{path}: IPv6 address {written:?} should be in RFC 5952 canonical format (\"{address}\")"));
+        } else if address.to_string() != input {
+            warnings.push(format!("{path}: IPv6 address {input:?} should be in RFC 5952 canonical format (\"{address}\")"));
         }
     }
 }
@@ -210,7 +207,7 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn every_surprise_has_its_sentence() {
+    fn warns_about_pod_spec() {
         let container = |fields: Value| json!({"containers": [fields]});
         let rows = [
             (json!({}), vec![]),
@@ -276,9 +273,9 @@ mod tests {
             ),
         ];
         for (spec, expected) in rows {
-            let found = template(&json!({"spec": spec}), "t.");
-            let fits = found.len() == expected.len() && found.iter().zip(&expected).all(|(found, start)| found.starts_with(start));
-            assert!(fits, "{spec}\nfound {found:#?}");
+            let actual = check_template(&json!({"spec": spec}), "t.");
+            let matches = actual.len() == expected.len() && actual.iter().zip(&expected).all(|(actual, start)| actual.starts_with(start));
+            assert!(matches, "{spec}\nfound {actual:#?}");
         }
     }
 
@@ -287,7 +284,7 @@ mod tests {
         let metadata = json!({"name": "a.b", "annotations": {"security.alpha.kubernetes.io/sysctls": "x",
             "container.seccomp.security.alpha.kubernetes.io/c": "unconfined"}});
         assert_eq!(
-            pod(&json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}})),
+            check_pod(&json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}})),
             [
                 "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [must not contain dots]",
                 "metadata.annotations[security.alpha.kubernetes.io/sysctls]: non-functional in v1.11+; use the \"sysctls\" field instead",

@@ -1,58 +1,58 @@
-//! Ports of a Pod's containers that get into each other's way, in upstream's words.
-//!
-//! In: all containers. Out: one sentence per surprise. Never: two that cannot both be had (`validation`).
+//! Warnings for duplicate or ambiguous container ports, in upstream's wording. Real conflicts are
+//! rejected by `validation`.
 
 use super::pod::{list, text};
 use piecework_json::Value;
 use std::collections::BTreeMap;
 
-/// Ports that later ones are compared with, and sentences: more would not be sent anyway, and a request may name a hundred thousand ports.
-const COMPARED_PORTS: usize = 100;
+/// Limits both the ports compared and the number of warnings, since a request may contain a very
+/// large number of ports.
+const MAX_COMPARED_PORTS: usize = 100;
 
-/// `containers` come with their paths.
-pub(super) fn all(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
-    let outside = |port: &Value| port["hostPort"].as_i64().unwrap_or(0);
+/// Checks the ports of `containers`, each given with its field path.
+pub(super) fn check_ports(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
+    let host_port = |port: &Value| port["hostPort"].as_i64().unwrap_or(0);
     let mut seen: Vec<(String, &Value)> = vec![];
     for (container, path) in containers {
         for (index, port) in list(container, "ports").iter().enumerate() {
-            if warnings.len() >= COMPARED_PORTS {
+            if warnings.len() >= MAX_COMPARED_PORTS {
                 return;
             }
             let (path, address) = (format!("{path}.ports[{index}]"), text(port, "hostIP"));
-            if !address.is_empty() && outside(port) == 0 {
+            if !address.is_empty() && host_port(port) == 0 {
                 let (name, number, protocol) = (text(port, "name"), &port["containerPort"], text(port, "protocol"));
-                let shown = format!("{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{address}}}");
-                warnings.push(format!("{path}: hostIP set without hostPort: {shown}"));
+                let formatted = format!("{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{address}}}");
+                warnings.push(format!("{path}: hostIP set without hostPort: {formatted}"));
             }
             let same = |other: &Value| other["containerPort"] == port["containerPort"] && other["protocol"] == port["protocol"];
             for (earlier, other) in seen.iter().filter(|(_, other)| same(other)) {
-                let how = if text(other, "hostIP") == address && outside(other) == outside(port) {
+                let problem = if text(other, "hostIP") == address && host_port(other) == host_port(port) {
                     "duplicate"
-                } else if outside(other) == 0 || outside(port) == 0 {
+                } else if host_port(other) == 0 || host_port(port) == 0 {
                     "overlapping"
-                } else if outside(other) == outside(port) && text(other, "hostIP").is_empty() != address.is_empty() {
+                } else if host_port(other) == host_port(port) && text(other, "hostIP").is_empty() != address.is_empty() {
                     "dangerously ambiguous"
                 } else {
                     continue;
                 };
-                warnings.push(format!("{path}: {how} port definition with {earlier}"));
+                warnings.push(format!("{path}: {problem} port definition with {earlier}"));
             }
-            if seen.len() < COMPARED_PORTS {
+            if seen.len() < MAX_COMPARED_PORTS {
                 seen.push((path, port));
             }
         }
     }
-    names(containers, warnings);
+    check_names(containers, warnings);
 }
 
-/// Who looks for a port by its name finds the first one.
-fn names(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
+/// Warns about duplicate port names, since a lookup by name finds only the first.
+fn check_names(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
     let mut seen: BTreeMap<&str, String> = BTreeMap::new();
     for (container, path) in containers {
         for (index, port) in list(container, "ports").iter().enumerate().filter(|(_, port)| !text(port, "name").is_empty()) {
             let (name, path) = (text(port, "name"), format!("{path}.ports[{index}]"));
             match seen.get(name) {
-                Some(_) if warnings.len() >= COMPARED_PORTS => return,
+                Some(_) if warnings.len() >= MAX_COMPARED_PORTS => return,
                 Some(first) => warnings.push(format!(
                     "{path}: duplicate port name {name:?} with {first}, services and probes that select ports by name will use {first}"
                 )),
@@ -68,10 +68,10 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn ports_and_their_names() {
-        let port = |more: Value| {
+    fn warns_about_overlapping_ports_and_names() {
+        let port = |extra: Value| {
             let mut port = json!({"containerPort": 80, "protocol": "TCP"});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| port[key] = value.clone());
+            extra.as_object().into_iter().flatten().for_each(|(key, value)| port[key] = value.clone());
             json!({"ports": [port]})
         };
         let rows = [
@@ -95,7 +95,7 @@ mod tests {
         ];
         for (first, second, expected) in rows {
             let mut warnings = vec![];
-            all(&[(&first, "a".into()), (&second, "b".into())], &mut warnings);
+            check_ports(&[(&first, "a".into()), (&second, "b".into())], &mut warnings);
             assert_eq!(warnings, [expected], "{first} {second}");
         }
     }

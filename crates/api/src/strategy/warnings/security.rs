@@ -1,7 +1,7 @@
 //! Warnings for security settings that are accepted, as on Kubernetes, but may have no effect.
 
 use super::pod::{containers, list, text};
-use crate::pod::APP_ARMOR_OF_CONTAINER;
+use crate::pod::APP_ARMOR_ANNOTATION_PREFIX;
 use piecework_json::Value;
 
 /// `ALL` and the names in capabilities(7), without `CAP_`.
@@ -18,7 +18,7 @@ pub(crate) fn collect(template: &Value, prefix: &str) -> Vec<String> {
     let all = containers(spec, &path);
     let contexts: Vec<&Value> = all.iter().map(|(container, _)| *container).chain([spec]).map(|owner| &owner["securityContext"]).collect();
     let is_annotated = all.iter().any(|(container, _)| {
-        let key = format!("{APP_ARMOR_OF_CONTAINER}{}", text(container, "name"));
+        let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{}", text(container, "name"));
         text(&template["metadata"]["annotations"], &key) == "runtime/default"
     });
     let mut warnings = vec![];
@@ -52,7 +52,7 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn a_misspelled_capability_is_named() {
+    fn warns_about_unknown_capability() {
         let container = json!({"securityContext": {"capabilities": {"add": ["cap_kill", "ALL"], "drop": ["CHOWN", "NETRAW"]}}});
         assert_eq!(
             collect(&json!({"spec": {"containers": [container]}}), ""),

@@ -1,20 +1,19 @@
-//! Rules of the annotations that shape a Job's back-off (`crate::backoff_curve`).
-//!
-//! In: the metadata of a Job, or of a CronJob's template. Out: field errors that name the annotation. Never: a rule of annotations in
-//! general.
+//! Validates the back-off annotations of a Job or a CronJob's Job template
+//! (`crate::backoff_curve`).
 
 use crate::{
-    backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION, EXPECTED, delay},
+    backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION, INVALID_DELAY_MESSAGE, parse_delay},
     status::FieldError,
 };
 use piecework_json::Value;
 
-pub fn annotations(metadata: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that the back-off annotations are positive durations.
+pub fn validate_annotations(metadata: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for name in [BASE_ANNOTATION, CAP_ANNOTATION] {
         if let Some(text) = metadata["annotations"][name].as_str()
-            && delay(text).is_none()
+            && parse_delay(text).is_none()
         {
-            errors.push(FieldError::invalid(format!("{path}.annotations[{name}]"), text, EXPECTED));
+            errors.push(FieldError::invalid(format!("{path}.annotations[{name}]"), text, INVALID_DELAY_MESSAGE));
         }
     }
 }
@@ -29,12 +28,12 @@ mod tests {
     };
     use piecework_json::{Value, json};
 
-    fn found(errors: Vec<crate::status::FieldError>) -> Vec<String> {
+    fn messages(errors: Vec<crate::status::FieldError>) -> Vec<String> {
         errors.into_iter().map(|error| format!("{}: {}", error.path, error.body())).collect()
     }
 
     #[test]
-    fn what_is_no_delay_is_refused_on_create_and_update() {
+    fn rejects_invalid_delay_on_create_and_update() {
         let kind = kinds::by_kind("batch/v1", "Job").unwrap();
         let job = |annotations: Value| {
             let mut job = fixtures::job();
@@ -53,20 +52,20 @@ mod tests {
             (json!({"example.com/backoff-cap": "soon"}), vec![]),
         ];
         for (annotations, expected) in rows {
-            assert_eq!(found(create(kind, &job(annotations.clone()))), expected, "create {annotations}");
-            assert_eq!(found(update(kind, &job(annotations.clone()), &job(json!({})))), expected, "update {annotations}");
+            assert_eq!(messages(create(kind, &job(annotations.clone()))), expected, "create {annotations}");
+            assert_eq!(messages(update(kind, &job(annotations.clone()), &job(json!({})))), expected, "update {annotations}");
         }
     }
 
     #[test]
-    fn a_cron_job_is_told_before_its_jobs_are() {
+    fn validates_cron_job_template() {
         let kind = kinds::by_kind("batch/v1", "CronJob").unwrap();
         let mut cron_job = fixtures::cron_job();
         cron_job["spec"]["jobTemplate"]["metadata"]["annotations"] = json!({"piecework.dev/backoff-cap": "6"});
         let path = "spec.jobTemplate.metadata.annotations[piecework.dev/backoff-cap]";
         let expected = format!("{path}: Invalid value: \"6\": must be a duration above zero, such as 500ms, 10s, 6m or 1h30m");
-        assert_eq!(found(create(kind, &cron_job)), [expected]);
+        assert_eq!(messages(create(kind, &cron_job)), [expected]);
         cron_job["spec"]["jobTemplate"]["metadata"]["annotations"] = json!({"piecework.dev/backoff-cap": "6m"});
-        assert_eq!(found(create(kind, &cron_job)), [""; 0]);
+        assert_eq!(messages(create(kind, &cron_job)), [""; 0]);
     }
 }

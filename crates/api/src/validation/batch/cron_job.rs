@@ -1,6 +1,5 @@
-//! Rules of a CronJob on creation and on update (spec/jobs.md 7.1). Everything in its spec may change.
-//!
-//! In: the new CronJob and, on update, the stored one. Out: field errors. Never: a planned time: a schedule that never fires is valid.
+//! CronJob validation (spec/jobs.md 7.1). The whole spec is mutable, and a schedule that never
+//! fires is valid.
 
 use super::job;
 use crate::{
@@ -10,33 +9,33 @@ use crate::{
     },
     meta, names,
     status::FieldError,
-    validation::meta::fields::{non_negative, one_of, present, text},
+    validation::meta::fields::{non_negative, one_of, is_present, text},
 };
 use piecework_json::Value;
 
-/// Longest name, in bytes: the names of its Jobs are up to 11 longer and become labels.
-pub const NAME_BYTES: usize = 52;
+/// Maximum name length. Job names are up to 11 bytes longer and must fit in a label.
+pub const MAX_NAME_BYTES: usize = 52;
 const POLICIES: &[&str] = &["Allow", "Forbid", "Replace"];
 
-/// All rules, in upstream's order; `old` is set on update.
-pub fn spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let (spec, before) = (&cron_job["spec"], old.map(|old| &old["spec"]));
-    schedule(spec, before, errors);
+/// Validates a CronJob in upstream's order. `old` is set on update.
+pub fn validate_spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    let (spec, old_spec) = (&cron_job["spec"], old.map(|old| &old["spec"]));
+    validate_schedule(spec, old_spec, errors);
     non_negative(spec, "spec", "startingDeadlineSeconds", errors);
-    if present(spec, "timeZone") && before.is_none_or(|before| before["timeZone"] != spec["timeZone"]) {
+    if is_present(spec, "timeZone") && old_spec.is_none_or(|old_spec| old_spec["timeZone"] != spec["timeZone"]) {
         let name = text(spec, "timeZone");
-        errors.extend(cron::zone_faults(name).into_iter().map(|why| FieldError::invalid("spec.timeZone", name, why)));
+        errors.extend(cron::validate_zone(name).into_iter().map(|message| FieldError::invalid("spec.timeZone", name, message)));
     }
     if text(spec, "concurrencyPolicy").is_empty() {
         errors.push(FieldError::required("spec.concurrencyPolicy", ""));
     }
     one_of(spec, "spec", "concurrencyPolicy", POLICIES, errors);
-    job_template(&spec["jobTemplate"], errors);
+    validate_job_template(&spec["jobTemplate"], errors);
     non_negative(spec, "spec", "successfulJobsHistoryLimit", errors);
     non_negative(spec, "spec", "failedJobsHistoryLimit", errors);
     let name = meta::name(cron_job);
-    if old.is_none() && name.len() > NAME_BYTES {
-        errors.push(FieldError::invalid("metadata.name", name, format!("must be no more than {NAME_BYTES} characters")));
+    if old.is_none() && name.len() > MAX_NAME_BYTES {
+        errors.push(FieldError::invalid("metadata.name", name, format!("must be no more than {MAX_NAME_BYTES} characters")));
     } else if old.is_none_or(|old| invalid_hostname(old).is_none())
         && let Some(hostname) = invalid_hostname(cron_job)
     {
@@ -46,11 +45,11 @@ pub fn spec(cron_job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>)
         );
         errors.push(FieldError::invalid("metadata.name", name, detail));
     }
-    daylight_saving(cron_job, errors);
+    validate_daylight_saving(cron_job, errors);
 }
 
 /// Validates the daylight saving annotation (spec/jobs.md 7.2).
-pub fn daylight_saving(cron_job: &Value, errors: &mut Vec<FieldError>) {
+pub fn validate_daylight_saving(cron_job: &Value, errors: &mut Vec<FieldError>) {
     if let Some(value) = cron_job["metadata"]["annotations"][DAYLIGHT_SAVING].as_str()
         && DaylightSaving::parse(Some(value)).is_none()
     {
@@ -70,36 +69,36 @@ fn invalid_hostname(cron_job: &Value) -> Option<String> {
     (!names::dns_label(&hostname).is_empty()).then_some(hostname)
 }
 
-fn schedule(spec: &Value, before: Option<&Value>, errors: &mut Vec<FieldError>) {
+fn validate_schedule(spec: &Value, old_spec: Option<&Value>, errors: &mut Vec<FieldError>) {
     let schedule = text(spec, "schedule");
     if schedule.is_empty() {
         errors.push(FieldError::required("spec.schedule", ""));
         return;
     }
-    let mut invalid = |why: &str| errors.push(FieldError::invalid("spec.schedule", schedule, why));
+    let mut invalid = |message: &str| errors.push(FieldError::invalid("spec.schedule", schedule, message));
     if let Err(error) = cron::parse(schedule) {
         invalid(&error.to_string());
     }
     if cron::mentions_zone(schedule) {
-        if !before.is_some_and(|before| cron::mentions_zone(text(before, "schedule"))) {
+        if !old_spec.is_some_and(|old_spec| cron::mentions_zone(text(old_spec, "schedule"))) {
             invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead");
-        } else if present(spec, "timeZone") {
+        } else if is_present(spec, "timeZone") {
             invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule");
         }
     }
 }
 
-/// A Job's rules at their place in the template. Its selector is made when a Job is, and only then somebody looks at its metadata, as
-/// upstream.
-fn job_template(template: &Value, errors: &mut Vec<FieldError>) {
+/// Validates the Job template. As upstream, the selector is generated and the metadata checked only
+/// when a Job is created.
+fn validate_job_template(template: &Value, errors: &mut Vec<FieldError>) {
     let job_spec = &template["spec"];
     let mut inner = vec![];
-    job::in_template(job_spec, &mut inner);
+    job::validate_template_spec(job_spec, &mut inner);
     errors.extend(inner.into_iter().map(|error| FieldError { path: format!("spec.jobTemplate.{}", error.path), ..error }));
-    if present(job_spec, "selector") {
+    if is_present(job_spec, "selector") {
         let path = "spec.jobTemplate.spec.selector";
         errors.push(
-            FieldError::invalid(path, "", "`selector` will be auto-generated").showing_fields(&job_spec["selector"], job::SELECTOR_ORDER),
+            FieldError::invalid(path, "", "`selector` will be auto-generated").with_ordered_value(&job_spec["selector"], job::SELECTOR_ORDER),
         );
     }
     if job_spec["manualSelector"] == true {

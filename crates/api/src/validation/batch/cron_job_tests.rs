@@ -1,4 +1,4 @@
-//! Cases of CronJob defaults, preparation and validation. In: nothing. Never: anything but assertions.
+//! Tests for CronJob defaulting, preparation and validation.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -6,8 +6,8 @@ use crate::{
     strategy,
     validation::{
         create,
-        fixtures::{cron_job, texts, with},
-        rules, status_update, update,
+        fixtures::{cron_job, error_strings, with},
+        check_api_rules, status_update, update,
     },
 };
 use piecework_json::{Value, json};
@@ -16,13 +16,13 @@ fn kind() -> &'static Kind {
     by_kind("batch/v1", "CronJob").unwrap()
 }
 
-fn created(changes: &[(&str, Value)]) -> Vec<String> {
-    texts(rules(kind(), &with(cron_job(), changes), None))
+fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
+    error_strings(check_api_rules(kind(), &with(cron_job(), changes), None))
 }
 
 #[test]
 fn a_plain_cron_job_is_valid_and_has_defaults() {
-    assert_eq!(texts(create(kind(), &cron_job())), Vec::<String>::new());
+    assert_eq!(error_strings(create(kind(), &cron_job())), Vec::<String>::new());
     let spec = &cron_job()["spec"];
     assert_eq!(spec["concurrencyPolicy"], "Allow");
     assert_eq!(
@@ -31,12 +31,12 @@ fn a_plain_cron_job_is_valid_and_has_defaults() {
     );
     let job = &spec["jobTemplate"]["spec"];
     assert_eq!(job["template"]["spec"]["dnsPolicy"], "ClusterFirst");
-    assert!(job["backoffLimit"].is_null() && job["completions"].is_null(), "a Job gets its own when it is created: {job}");
+    assert!(job["backoffLimit"].is_null() && job["completions"].is_null(), "Job fields are defaulted only when the Job is created: {job}");
     assert_eq!((&cron_job()["status"], &cron_job()["metadata"]["generation"]), (&json!({}), &json!(1)));
 }
 
 #[test]
-fn one_error_each() {
+fn reports_one_error_per_invalid_field() {
     let job = "/spec/jobTemplate/spec";
     let rows = [
         ("/spec/schedule".to_owned(), json!(""), "spec.schedule: Required value"),
@@ -103,24 +103,24 @@ fn one_error_each() {
         (format!("{job}/template/spec/containers"), json!([]), "spec.jobTemplate.spec.template.spec.containers: Required value"),
     ];
     for (pointer, value, expected) in rows {
-        let found = created(&[(&pointer, value.clone())]);
-        assert!(found.len() == 1 && found[0].starts_with(expected), "{pointer} {value}: {found:#?}");
+        let actual = create_errors(&[(&pointer, value.clone())]);
+        assert!(actual.len() == 1 && actual[0].starts_with(expected), "{pointer} {value}: {actual:#?}");
     }
 }
 
 #[test]
-fn names_leave_room_for_the_time() {
+fn limits_name_length_on_create() {
     for (length, errors) in [(52, 0), (53, 1)] {
-        let found = created(&[("/metadata/name", json!("a".repeat(length)))]);
-        assert_eq!(found.len(), errors, "{found:?}");
-        // A name cannot change, so an update does not ask.
+        let actual = create_errors(&[("/metadata/name", json!("a".repeat(length)))]);
+        assert_eq!(actual.len(), errors, "{actual:?}");
+        // Names are immutable, so updates skip the length check.
         let long = with(cron_job(), &[("/metadata/name", json!("a".repeat(length)))]);
-        assert_eq!(texts(update(kind(), &long, &long)), Vec::<String>::new());
+        assert_eq!(error_strings(update(kind(), &long, &long)), Vec::<String>::new());
     }
 }
 
 #[test]
-fn valid_edges() {
+fn accepts_edge_cases() {
     for (pointer, value) in [
         ("/spec/schedule", json!("0 0 31 2 *")),
         ("/spec/schedule", json!("@every 5s")),
@@ -132,18 +132,18 @@ fn valid_edges() {
         ("/spec/jobTemplate/metadata", json!({"labels": {"a": "b"}})),
         ("/spec/jobTemplate/metadata", json!({"labels": {"not a key": "b"}})),
     ] {
-        assert_eq!(created(&[(pointer, value.clone())]), Vec::<String>::new(), "{pointer} {value}");
+        assert_eq!(create_errors(&[(pointer, value.clone())]), Vec::<String>::new(), "{pointer} {value}");
     }
 }
 
 #[test]
-fn a_zone_in_a_stored_schedule_is_tolerated() {
+fn allows_existing_zone_prefix() {
     let stored = with(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
-    let changed = |changes: &[(&str, Value)]| texts(update(kind(), &with(stored.clone(), changes), &stored));
-    assert_eq!(changed(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]), Vec::<String>::new());
-    assert_eq!(changed(&[("/spec/suspend", json!(true))]), Vec::<String>::new());
+    let update_errors = |changes: &[(&str, Value)]| error_strings(update(kind(), &with(stored.clone(), changes), &stored));
+    assert_eq!(update_errors(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]), Vec::<String>::new());
+    assert_eq!(update_errors(&[("/spec/suspend", json!(true))]), Vec::<String>::new());
     assert_eq!(
-        changed(&[("/spec/timeZone", json!("UTC"))]),
+        update_errors(&[("/spec/timeZone", json!("UTC"))]),
         ["spec.schedule: Invalid value: \"TZ=UTC 0 0 * * *\": cannot use both timeZone field and TZ or CRON_TZ in schedule"]
     );
     let plain = cron_job();
@@ -152,38 +152,38 @@ fn a_zone_in_a_stored_schedule_is_tolerated() {
 }
 
 #[test]
-fn a_stored_zone_that_vanished_does_not_block_other_changes() {
+fn unknown_stored_zone_does_not_block_updates() {
     let stored = with(cron_job(), &[("/spec/timeZone", json!("Mars/Base"))]);
-    assert_eq!(texts(update(kind(), &with(stored.clone(), &[("/spec/suspend", json!(true))]), &stored)), Vec::<String>::new());
+    assert_eq!(error_strings(update(kind(), &with(stored.clone(), &[("/spec/suspend", json!(true))]), &stored)), Vec::<String>::new());
     assert_eq!(update(kind(), &with(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]), &stored).len(), 1);
 }
 
 #[test]
-fn the_spec_may_change_and_status_is_kept_apart() {
+fn updates_spec_and_status_separately() {
     let stored = with(cron_job(), &[("/status", json!({"lastScheduleTime": "2026-11-23T17:00:00Z"}))]);
     let mut new = with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({}))]);
     assert_eq!(strategy::prepare_update(kind(), &mut new, &stored), Vec::<String>::new());
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(2), &stored["status"]));
-    assert_eq!(texts(update(kind(), &new, &stored)), Vec::<String>::new());
+    assert_eq!(error_strings(update(kind(), &new, &stored)), Vec::<String>::new());
     let mut status = with(stored.clone(), &[("/spec/schedule", json!("@hourly")), ("/status", json!({"active": []}))]);
     strategy::prepare_status_update(kind(), &mut status, &stored);
     assert_eq!((&status["spec"], &status["status"]), (&stored["spec"], &json!({"active": []})));
-    assert_eq!(texts(status_update(kind(), &status, &stored)), Vec::<String>::new());
+    assert_eq!(error_strings(status_update(kind(), &status, &stored)), Vec::<String>::new());
 }
 
 #[test]
 fn warnings() {
-    let prepared = |changes: &[(&str, Value)]| {
+    let create_warnings = |changes: &[(&str, Value)]| {
         strategy::prepare_create(kind(), &mut with(cron_job(), changes), "2026-11-23T17:00:00Z".parse().unwrap())
     };
-    assert_eq!(prepared(&[]), Vec::<String>::new());
-    let twice = json!([{"name": "c", "image": "x", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]);
+    assert_eq!(create_warnings(&[]), Vec::<String>::new());
+    let duplicate_env = json!([{"name": "c", "image": "x", "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]}]);
     for (pointer, value, start) in [
         ("/metadata/name", json!("a.b"), "metadata.name: this is used in Pod names and hostnames"),
-        ("/spec/jobTemplate/spec/template/spec/containers", twice, "spec.jobTemplate.spec.template.spec.containers[0].env[1]: hides"),
+        ("/spec/jobTemplate/spec/template/spec/containers", duplicate_env, "spec.jobTemplate.spec.template.spec.containers[0].env[1]: hides"),
     ] {
-        let found = prepared(&[(pointer, value)]);
-        assert!(found.len() == 1 && found[0].starts_with(start), "{found:?}");
+        let actual = create_warnings(&[(pointer, value)]);
+        assert!(actual.len() == 1 && actual[0].starts_with(start), "{actual:?}");
     }
     let stored = with(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *")), ("/metadata/name", json!("a.b"))]);
     assert_eq!(
@@ -194,7 +194,7 @@ fn warnings() {
 }
 
 #[test]
-fn an_indexed_template_needs_a_name_that_fits_hostnames() {
+fn indexed_template_requires_valid_hostnames() {
     let indexed = |name: &str, completions: i32| {
         let changes = [
             ("/metadata/name", json!(name)),
@@ -204,27 +204,27 @@ fn an_indexed_template_needs_a_name_that_fits_hostnames() {
         with(cron_job(), &changes)
     };
     let long = "n".repeat(52);
-    assert_eq!(texts(create(kind(), &indexed(&long, 10))), [""; 0]);
+    assert_eq!(error_strings(create(kind(), &indexed(&long, 10))), [""; 0]);
     for errors in
         [create(kind(), &indexed(&long, 11)), create(kind(), &indexed("a.b", 1)), update(kind(), &indexed(&long, 11), &indexed(&long, 10))]
     {
-        let errors = texts(errors);
+        let errors = error_strings(errors);
         assert!(matches!(&errors[..], [error] if error.starts_with("metadata.name") && error.contains("not a DNS label")), "{errors:?}");
     }
-    assert_eq!(texts(update(kind(), &indexed(&long, 12), &indexed(&long, 11))), [""; 0], "a stored CronJob stays editable");
+    assert_eq!(error_strings(update(kind(), &indexed(&long, 12), &indexed(&long, 11))), [""; 0], "a stored CronJob stays editable");
 }
 
 #[test]
 fn the_daylight_saving_annotation_is_validated() {
     for (value, errors) in [("once-a-day", 0), ("wall-clock", 0), ("true", 1), ("", 1)] {
         let new = with(cron_job(), &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))]);
-        let found = [create(kind(), &new), update(kind(), &new, &cron_job()), status_update(kind(), &new, &cron_job())];
-        assert_eq!(found.map(|found| found.len()), [errors; 3], "{value}");
+        let actual = [create(kind(), &new), update(kind(), &new, &cron_job()), status_update(kind(), &new, &cron_job())];
+        assert_eq!(actual.map(|actual| actual.len()), [errors; 3], "{value}");
     }
 }
 
 #[test]
-fn only_a_schedule_edit_moves_the_time_of_the_last_edit() {
+fn only_schedule_edits_update_change_time() {
     use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
     let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
     let mut stored = with(cron_job(), &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))]);

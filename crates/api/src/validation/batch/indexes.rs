@@ -1,6 +1,5 @@
-//! The text form of index sets, `1,3-5,7` (spec/jobs.md 2.5, "Index-list text format").
-//!
-//! In: a text and the number of completions. Out: the ranges, or what is wrong. Never: a set expanded into single numbers.
+//! Parses index lists such as `1,3-5,7` into ranges without expanding them (spec/jobs.md 2.5,
+//! "Index-list text format").
 
 /// An error from parsing a list of completion indexes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,14 +18,18 @@ pub enum IndexError {
     NotAnInteger(String),
 }
 
-/// Inclusive ranges, strictly ascending. Errors name the offending item.
+/// Parses an index list into strictly ascending inclusive ranges.
+///
+/// # Errors
+///
+/// Fails if an item is malformed, out of order or not below `completions`.
 pub fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, IndexError> {
     let mut ranges: Vec<(i64, i64)> = vec![];
     if text.is_empty() {
         return Ok(ranges);
     }
     for item in text.split(',') {
-        let (low, high) = range(item, completions)?;
+        let (low, high) = parse_range(item, completions)?;
         if let Some((_, previous)) = ranges.last().filter(|(_, previous)| *previous >= low) {
             return Err(IndexError::NotIncreasing { previous: *previous, current: low });
         }
@@ -35,16 +38,16 @@ pub fn parse(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, IndexError
     Ok(ranges)
 }
 
-/// Those ranges of a text that can be read.
-pub fn readable(text: &str, completions: i64) -> Vec<(i64, i64)> {
-    text.split(',').filter_map(|item| range(item, completions).ok()).collect()
+/// Parses an index list, skipping invalid items.
+pub fn parse_lenient(text: &str, completions: i64) -> Vec<(i64, i64)> {
+    text.split(',').filter_map(|item| parse_range(item, completions).ok()).collect()
 }
 
-fn range(item: &str, completions: i64) -> Result<(i64, i64), IndexError> {
+fn parse_range(item: &str, completions: i64) -> Result<(i64, i64), IndexError> {
     match item.split('-').collect::<Vec<_>>()[..] {
-        [one] => number(one, completions).map(|index| (index, index)),
+        [one] => parse_index(one, completions).map(|index| (index, index)),
         [low, high] => {
-            let (low, high) = (number(low, completions)?, number(high, completions)?);
+            let (low, high) = (parse_index(low, completions)?, parse_index(high, completions)?);
             if low >= high {
                 return Err(IndexError::NotIncreasing { previous: low, current: high });
             }
@@ -54,7 +57,7 @@ fn range(item: &str, completions: i64) -> Result<(i64, i64), IndexError> {
     }
 }
 
-fn number(text: &str, completions: i64) -> Result<i64, IndexError> {
+fn parse_index(text: &str, completions: i64) -> Result<i64, IndexError> {
     match text.parse::<i64>() {
         Ok(index) if text.bytes().all(|b| b.is_ascii_digit()) => {
             if index < completions {
@@ -67,12 +70,12 @@ fn number(text: &str, completions: i64) -> Result<i64, IndexError> {
     }
 }
 
-/// How many indexes the ranges hold.
+/// Returns the number of indexes in the ranges.
 pub fn count(ranges: &[(i64, i64)]) -> i64 {
     ranges.iter().map(|(low, high)| high - low + 1).sum()
 }
 
-/// The first index that two ascending lists of ranges share.
+/// Returns the first index that two ascending range lists share.
 pub fn overlap(one: &[(i64, i64)], other: &[(i64, i64)]) -> Option<i64> {
     let (mut left, mut right) = (one.iter().peekable(), other.iter().peekable());
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn parses_index_lists() {
         for (text, ranges) in [("", vec![]), ("0", vec![(0, 0)]), ("1,3-5,7", vec![(1, 1), (3, 5), (7, 7)]), ("0-9", vec![(0, 9)])] {
             assert_eq!(parse(text, 10).unwrap(), ranges, "{text}");
         }
@@ -102,7 +105,7 @@ mod tests {
             assert!(parse(text, 10).is_err(), "{text}");
         }
         assert_eq!(count(&parse("1,3-5,7", 10).unwrap()), 5);
-        assert_eq!(readable("1,x,3-5,3-2,12", 10), [(1, 1), (3, 5)]);
+        assert_eq!(parse_lenient("1,x,3-5,3-2,12", 10), [(1, 1), (3, 5)]);
     }
 
     #[test]

@@ -1,6 +1,4 @@
-//! Rules of a Job's spec on creation, which hold on every update too (spec/jobs.md 2.5).
-//!
-//! In: the new Job and, on update, the stored one. Out: field errors. Never: whether this version runs what is asked (`supported`).
+//! Job spec validation, applied on create and update (spec/jobs.md 2.5).
 
 use super::job_policies;
 use crate::{
@@ -10,7 +8,7 @@ use crate::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     validation::{
         meta::{
-            fields::{among, int, non_negative, present, text},
+            fields::{one_of_strict, int, non_negative, is_present, text},
             metadata,
         },
         pod,
@@ -18,46 +16,47 @@ use crate::{
 };
 use piecework_json::{Value, json};
 
-/// Largest parallelism and maxFailedIndexes of an Indexed Job (spec/jobs.md, appendix B).
-pub const INDEXED_PARALLELISM: i64 = 100_000;
-/// Above this number of completions, retries per index allow less.
+/// Maximum `parallelism` and `maxFailedIndexes` of an Indexed Job (spec/jobs.md, appendix B).
+pub const MAX_INDEXED_PARALLELISM: i64 = 100_000;
+/// Above this many completions, stricter limits apply to Jobs with `backoffLimitPerIndex`.
 pub const MANY_COMPLETIONS: i64 = 100_000;
-/// Largest parallelism and maxFailedIndexes then.
+/// Maximum `parallelism` and `maxFailedIndexes` for those Jobs.
 pub const MANY_COMPLETIONS_LIMIT: i64 = 10_000;
-/// Longest `managedBy`, in bytes.
-pub const MANAGED_BY_BYTES: usize = 63;
+/// Maximum length of `managedBy`.
+pub const MAX_MANAGED_BY_BYTES: usize = 63;
 
 /// Fields of a selector in the order of upstream's type.
 pub const SELECTOR_ORDER: &[&str] = &["matchLabels", "matchExpressions"];
 
-/// All create rules but that of the name, in upstream's order. `old` is set on update: labels that an old template lacks are not demanded.
-pub fn create(job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a Job's spec in upstream's order. On update, prefixed labels that `old` lacks are not
+/// required.
+pub fn validate_spec(job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &job["spec"];
     if spec["manualSelector"] != true {
-        generated_selector(job, old, errors);
+        validate_generated_selector(job, old, errors);
     }
-    without_selector(spec, errors);
-    selector(spec, errors);
+    validate_common(spec, errors);
+    validate_selector(spec, errors);
 }
 
-/// The rules that hold for the spec of a Job that does not exist yet, in a CronJob; paths begin with `spec`.
-pub fn in_template(spec: &Value, errors: &mut Vec<FieldError>) {
-    without_selector(spec, errors);
+/// Validates the spec of a CronJob's Job template. Error paths start with `spec`.
+pub fn validate_template_spec(spec: &Value, errors: &mut Vec<FieldError>) {
+    validate_common(spec, errors);
 }
 
-fn without_selector(spec: &Value, errors: &mut Vec<FieldError>) {
-    numbers(spec, errors);
-    managed_by(spec, errors);
-    mode(spec, errors);
-    job_policies::failure(spec, errors);
-    job_policies::success(spec, errors);
-    let replacements: &[&str] = if present(spec, "podFailurePolicy") { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
-    among(spec, "spec", "podReplacementPolicy", replacements, errors);
-    template(spec, errors);
+fn validate_common(spec: &Value, errors: &mut Vec<FieldError>) {
+    validate_numbers(spec, errors);
+    validate_managed_by(spec, errors);
+    validate_completion_mode(spec, errors);
+    job_policies::validate_failure_policy(spec, errors);
+    job_policies::validate_success_policy(spec, errors);
+    let replacements: &[&str] = if is_present(spec, "podFailurePolicy") { &["Failed"] } else { &["Failed", "TerminatingOrFailed"] };
+    one_of_strict(spec, "spec", "podReplacementPolicy", replacements, errors);
+    validate_template(spec, errors);
 }
 
-/// The Pods of an Indexed Job are hosts that are named after it. Told after everything else.
-pub fn indexed_name(job: &Value, errors: &mut Vec<FieldError>) {
+/// Checks that an Indexed Job's name yields valid Pod hostnames. This error is reported last.
+pub fn validate_indexed_name(job: &Value, errors: &mut Vec<FieldError>) {
     let completions = int(&job["spec"], "completions").unwrap_or(0);
     if job["spec"]["completionMode"] == "Indexed" && completions > 0 {
         let name = meta::name(job);
@@ -69,10 +68,10 @@ pub fn indexed_name(job: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// The generated labels must be in the template, and the selector must select them.
-fn generated_selector(job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    // `selector` says that it is missing.
-    if !present(&job["spec"], "selector") {
+/// Checks that the template has the generated labels and that the selector matches them.
+fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+    // A missing selector is reported by `validate_selector`.
+    if !is_present(&job["spec"], "selector") {
         return;
     }
     let (name, uid) = (meta::name(job), meta::uid(job));
@@ -81,32 +80,32 @@ fn generated_selector(job: &Value, old: Option<&Value>, errors: &mut Vec<FieldEr
     }
     let labels = &job["spec"]["template"]["metadata"]["labels"];
     let pair = |index: usize| [(CONTROLLER_UID_LABELS[index], uid), (JOB_NAME_LABELS[index], name)];
-    let mut wanted = pair(0).to_vec();
-    // Jobs from before the prefixed labels stay valid (spec/jobs.md 2.5).
-    let prefixed = |old: &Value| pair(1).iter().all(|(key, _)| present(&old["spec"]["template"]["metadata"]["labels"], key));
+    let mut required = pair(0).to_vec();
+    // Jobs that predate the prefixed labels stay valid (spec/jobs.md 2.5).
+    let prefixed = |old: &Value| pair(1).iter().all(|(key, _)| is_present(&old["spec"]["template"]["metadata"]["labels"], key));
     if old.is_none_or(prefixed) {
-        wanted.extend(pair(1));
+        required.extend(pair(1));
     }
-    for (key, value) in &wanted {
+    for (key, value) in &required {
         let (path, detail) = (format!("spec.template.metadata.labels[{key}]"), format!("must be '{value}'"));
         match labels[*key].as_str() {
             None => errors.push(FieldError::required(path, detail)),
-            Some(found) if found != *value => errors.push(FieldError::invalid(path, labels.clone(), detail)),
+            Some(actual) if actual != *value => errors.push(FieldError::invalid(path, labels.clone(), detail)),
             Some(_) => {}
         }
     }
-    let expected = wanted.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
+    let expected = required.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
     if let Ok(selector) = LabelSelector::from_object(&job["spec"]["selector"])
         && !selector.matches(Some(&expected))
     {
         errors.push(
             FieldError::invalid("spec.selector", "", "`selector` not auto-generated")
-                .showing_fields(&job["spec"]["selector"], SELECTOR_ORDER),
+                .with_ordered_value(&job["spec"]["selector"], SELECTOR_ORDER),
         );
     }
 }
 
-fn numbers(spec: &Value, errors: &mut Vec<FieldError>) {
+fn validate_numbers(spec: &Value, errors: &mut Vec<FieldError>) {
     for field in [
         "parallelism",
         "completions",
@@ -118,18 +117,18 @@ fn numbers(spec: &Value, errors: &mut Vec<FieldError>) {
     ] {
         non_negative(spec, "spec", field, errors);
     }
-    if present(spec, "maxFailedIndexes") && !present(spec, "backoffLimitPerIndex") {
+    if is_present(spec, "maxFailedIndexes") && !is_present(spec, "backoffLimitPerIndex") {
         errors.push(FieldError::required("spec.backoffLimitPerIndex", "when maxFailedIndexes is specified"));
     }
 }
 
-fn mode(spec: &Value, errors: &mut Vec<FieldError>) {
-    among(spec, "spec", "completionMode", &["NonIndexed", "Indexed"], errors);
+fn validate_completion_mode(spec: &Value, errors: &mut Vec<FieldError>) {
+    one_of_strict(spec, "spec", "completionMode", &["NonIndexed", "Indexed"], errors);
     match spec["completionMode"].as_str() {
-        Some("Indexed") => indexed(spec, errors),
+        Some("Indexed") => validate_indexed(spec, errors),
         None | Some("NonIndexed") => {
             for field in ["backoffLimitPerIndex", "maxFailedIndexes"] {
-                if present(spec, field) {
+                if is_present(spec, field) {
                     errors.push(FieldError::invalid(format!("spec.{field}"), spec[field].clone(), "requires indexed completion mode"));
                 }
             }
@@ -138,7 +137,7 @@ fn mode(spec: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn indexed(spec: &Value, errors: &mut Vec<FieldError>) {
+fn validate_indexed(spec: &Value, errors: &mut Vec<FieldError>) {
     let completions = int(spec, "completions");
     if completions.is_none() {
         errors.push(FieldError::required("spec.completions", "when completion mode is Indexed"));
@@ -148,32 +147,32 @@ fn indexed(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(format!("spec.{field}"), number, format!("must be less than or equal to {detail}")));
         }
     };
-    at_most("parallelism", INDEXED_PARALLELISM, format!("{INDEXED_PARALLELISM} when completion mode is Indexed"));
+    at_most("parallelism", MAX_INDEXED_PARALLELISM, format!("{MAX_INDEXED_PARALLELISM} when completion mode is Indexed"));
     at_most("maxFailedIndexes", completions.unwrap_or(i64::MAX), "completions".into());
-    at_most("maxFailedIndexes", INDEXED_PARALLELISM, INDEXED_PARALLELISM.to_string());
-    if completions.is_some_and(|n| n > MANY_COMPLETIONS) && present(spec, "backoffLimitPerIndex") {
-        let then = format!("{MANY_COMPLETIONS_LIMIT} when completions are above {MANY_COMPLETIONS} and used with backoff limit per index");
-        if !present(spec, "maxFailedIndexes") {
+    at_most("maxFailedIndexes", MAX_INDEXED_PARALLELISM, MAX_INDEXED_PARALLELISM.to_string());
+    if completions.is_some_and(|n| n > MANY_COMPLETIONS) && is_present(spec, "backoffLimitPerIndex") {
+        let limit_detail = format!("{MANY_COMPLETIONS_LIMIT} when completions are above {MANY_COMPLETIONS} and used with backoff limit per index");
+        if !is_present(spec, "maxFailedIndexes") {
             let detail = format!("must be specified when completions is above {MANY_COMPLETIONS}");
             errors.push(FieldError::required("spec.maxFailedIndexes", detail));
         }
         for field in ["parallelism", "maxFailedIndexes"] {
             if let Some(number) = int(spec, field).filter(|n| *n > MANY_COMPLETIONS_LIMIT) {
-                errors.push(FieldError::invalid(format!("spec.{field}"), number, format!("must be less than or equal to {then}")));
+                errors.push(FieldError::invalid(format!("spec.{field}"), number, format!("must be less than or equal to {limit_detail}")));
             }
         }
     }
 }
 
-fn managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
-    if !present(spec, "managedBy") {
+fn validate_managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
+    if !is_present(spec, "managedBy") {
         return;
     }
     let value = text(spec, "managedBy");
-    let mut invalid = |part: &str, why: String| errors.push(FieldError::invalid("spec.managedBy", part, why));
+    let mut invalid = |part: &str, message: String| errors.push(FieldError::invalid("spec.managedBy", part, message));
     match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-            names::dns_subdomain(domain).into_iter().for_each(|why| invalid(domain, why));
+            names::dns_subdomain(domain).into_iter().for_each(|message| invalid(domain, message));
             if !path.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
                 invalid(path, r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')".into());
             }
@@ -181,15 +180,15 @@ fn managed_by(spec: &Value, errors: &mut Vec<FieldError>) {
         _ if value.is_empty() => errors.push(FieldError::required("spec.managedBy", "")),
         _ => invalid(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".into()),
     }
-    if value.len() > MANAGED_BY_BYTES {
-        errors.push(FieldError::too_long("spec.managedBy", MANAGED_BY_BYTES));
+    if value.len() > MAX_MANAGED_BY_BYTES {
+        errors.push(FieldError::too_long("spec.managedBy", MAX_MANAGED_BY_BYTES));
     }
 }
 
-/// A selector that is absent selects nothing, so that the labels are told of, too.
-fn selector(spec: &Value, errors: &mut Vec<FieldError>) {
-    if present(spec, "selector") {
-        metadata::selector(&spec["selector"], "spec.selector", errors);
+/// Validates the selector. A missing one matches nothing, so the labels are reported too.
+fn validate_selector(spec: &Value, errors: &mut Vec<FieldError>) {
+    if is_present(spec, "selector") {
+        metadata::validate_selector(&spec["selector"], "spec.selector", errors);
     } else {
         errors.push(FieldError::required("spec.selector", ""));
     }
@@ -197,22 +196,23 @@ fn selector(spec: &Value, errors: &mut Vec<FieldError>) {
     if let Ok(selector) = LabelSelector::from_object(&spec["selector"])
         && !selector.matches(labels)
     {
-        let shown = spec["template"]["metadata"]["labels"].clone();
-        errors.push(FieldError::invalid("spec.template.metadata.labels", shown, "`selector` does not match template `labels`"));
+        let value = spec["template"]["metadata"]["labels"].clone();
+        errors.push(FieldError::invalid("spec.template.metadata.labels", value, "`selector` does not match template `labels`"));
     }
 }
 
-fn template(spec: &Value, errors: &mut Vec<FieldError>) {
+fn validate_template(spec: &Value, errors: &mut Vec<FieldError>) {
     let template = &spec["template"];
-    pod::template(template, "spec.template", errors);
+    pod::validate_template(template, "spec.template", errors);
     let path = "spec.template.spec.restartPolicy";
     match text(&template["spec"], "restartPolicy") {
         "" | "Always" => errors.push(FieldError::required(path, "valid values: \"OnFailure\", \"Never\"")),
-        "OnFailure" if present(spec, "podFailurePolicy") => {
+        "OnFailure" if is_present(spec, "podFailurePolicy") => {
             errors.push(FieldError::invalid(path, "OnFailure", "only \"Never\" is supported when podFailurePolicy is specified"));
         }
         "OnFailure" | "Never" => {}
-        // The Pod rules have told of it with three choices; a Job has two. Both are told, as upstream.
+        // Pod validation has already reported this with three allowed values. Upstream reports both
+        // errors.
         other => errors.push(FieldError::not_supported(path, other, &["OnFailure", "Never"])),
     }
 }

@@ -1,27 +1,26 @@
-//! Rules of `podFailurePolicy` and `successPolicy` (spec/jobs.md 2.5).
-//!
-//! In: a Job's spec. Out: field errors. Never: a decision about a running Job (`piecework-reconcile` has these).
+//! Validates a Job's `podFailurePolicy` and `successPolicy` (spec/jobs.md 2.5).
 
 use super::indexes;
 use crate::{
     names,
     status::FieldError,
-    validation::meta::fields::{int, invalid_whole, list, non_negative, one_of, present, text},
+    validation::meta::fields::{int, invalid_without_value, list, non_negative, one_of, is_present, text},
 };
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-/// Most rules of either policy (spec/jobs.md, appendix B, as the next three).
+/// Maximum number of rules per policy. This and the next three limits are from spec/jobs.md,
+/// appendix B.
 const MAX_RULES: usize = 20;
-/// Most exit codes of one rule.
+/// Maximum number of exit codes per rule.
 const MAX_EXIT_CODES: usize = 255;
-/// Most Pod conditions of one rule.
+/// Maximum number of Pod conditions per rule.
 const MAX_CONDITIONS: usize = 20;
-/// Longest index list of a success rule, in bytes.
+/// Maximum length of `succeededIndexes`.
 const MAX_INDEX_TEXT_BYTES: usize = 65_536;
 
-/// `podFailurePolicy`.
-pub fn failure(spec: &Value, errors: &mut Vec<FieldError>) {
+/// Validates `podFailurePolicy`.
+pub fn validate_failure_policy(spec: &Value, errors: &mut Vec<FieldError>) {
     let policy = &spec["podFailurePolicy"];
     if policy.is_null() {
         return;
@@ -41,21 +40,21 @@ pub fn failure(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(format!("{path}.action"), r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#));
         }
         one_of(rule, &path, "action", &["Count", "FailIndex", "FailJob", "Ignore"], errors);
-        if rule["action"] == "FailIndex" && !present(spec, "backoffLimitPerIndex") {
+        if rule["action"] == "FailIndex" && !is_present(spec, "backoffLimitPerIndex") {
             errors.push(FieldError::invalid(format!("{path}.action"), "FailIndex", "requires the backoffLimitPerIndex to be set"));
         }
         let conditions = list(rule, "onPodConditions");
-        exit_codes(&rule["onExitCodes"], &format!("{path}.onExitCodes"), &containers, errors);
-        pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
-        match (present(rule, "onExitCodes"), !conditions.is_empty()) {
-            (true, true) => errors.push(invalid_whole(path, "specifying both OnExitCodes and OnPodConditions is not supported")),
-            (false, false) => errors.push(invalid_whole(path, "specifying one of OnExitCodes and OnPodConditions is required")),
+        validate_exit_codes(&rule["onExitCodes"], &format!("{path}.onExitCodes"), &containers, errors);
+        validate_pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
+        match (is_present(rule, "onExitCodes"), !conditions.is_empty()) {
+            (true, true) => errors.push(invalid_without_value(path, "specifying both OnExitCodes and OnPodConditions is not supported")),
+            (false, false) => errors.push(invalid_without_value(path, "specifying one of OnExitCodes and OnPodConditions is required")),
             _ => {}
         }
     }
 }
 
-fn exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, errors: &mut Vec<FieldError>) {
+fn validate_exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, errors: &mut Vec<FieldError>) {
     if codes.is_null() {
         return;
     }
@@ -79,12 +78,12 @@ fn exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, errors: &m
     }
     let numbers: Vec<i64> = values.iter().filter_map(Value::as_i64).collect();
     let mut seen = BTreeSet::new();
-    for (at, number) in numbers.iter().enumerate() {
+    for (index, number) in numbers.iter().enumerate() {
         if *number == 0 && codes["operator"] == "In" {
-            errors.push(FieldError::invalid(format!("{values_path}[{at}]"), 0, "must not be 0 for the In operator"));
+            errors.push(FieldError::invalid(format!("{values_path}[{index}]"), 0, "must not be 0 for the In operator"));
         }
         if !seen.insert(number) {
-            errors.push(FieldError::duplicate(format!("{values_path}[{at}]"), *number));
+            errors.push(FieldError::duplicate(format!("{values_path}[{index}]"), *number));
         }
     }
     if !numbers.is_sorted() {
@@ -92,14 +91,14 @@ fn exit_codes(codes: &Value, path: &str, containers: &BTreeSet<&str>, errors: &m
     }
 }
 
-fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+fn validate_pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>) {
     if conditions.len() > MAX_CONDITIONS {
         errors.push(FieldError::too_many(path, conditions.len(), MAX_CONDITIONS));
     }
-    for (at, pattern) in conditions.iter().enumerate() {
-        let path = format!("{path}[{at}]");
+    for (index, pattern) in conditions.iter().enumerate() {
+        let path = format!("{path}[{index}]");
         let kind = text(pattern, "type");
-        errors.extend(names::qualified_name(kind).into_iter().map(|why| FieldError::invalid(format!("{path}.type"), kind, why)));
+        errors.extend(names::qualified_name(kind).into_iter().map(|error| FieldError::invalid(format!("{path}.type"), kind, error)));
         if text(pattern, "status").is_empty() {
             errors.push(FieldError::required(format!("{path}.status"), r#"valid values: ["False" "True" "Unknown"]"#));
         }
@@ -107,8 +106,8 @@ fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>
     }
 }
 
-/// `successPolicy`.
-pub fn success(spec: &Value, errors: &mut Vec<FieldError>) {
+/// Validates `successPolicy`.
+pub fn validate_success_policy(spec: &Value, errors: &mut Vec<FieldError>) {
     let policy = &spec["successPolicy"];
     if policy.is_null() {
         return;
@@ -126,12 +125,12 @@ pub fn success(spec: &Value, errors: &mut Vec<FieldError>) {
     }
     let completions = int(spec, "completions").unwrap_or(0);
     for (index, rule) in rules.iter().enumerate() {
-        success_rule(rule, &format!("{path}[{index}]"), completions, errors);
+        validate_success_rule(rule, &format!("{path}[{index}]"), completions, errors);
     }
 }
 
-fn success_rule(rule: &Value, path: &str, completions: i64, errors: &mut Vec<FieldError>) {
-    if !present(rule, "succeededCount") && !present(rule, "succeededIndexes") {
+fn validate_success_rule(rule: &Value, path: &str, completions: i64, errors: &mut Vec<FieldError>) {
+    if !is_present(rule, "succeededCount") && !is_present(rule, "succeededIndexes") {
         errors.push(FieldError::required(path, "at least one of succeededCount or succeededIndexes must be specified"));
     }
     let mut total = None;
@@ -140,8 +139,8 @@ fn success_rule(rule: &Value, path: &str, completions: i64, errors: &mut Vec<Fie
         if indexes.len() > MAX_INDEX_TEXT_BYTES {
             errors.push(FieldError::too_long(&path, MAX_INDEX_TEXT_BYTES));
         }
-        let ranges = indexes::parse(indexes, completions).unwrap_or_else(|why| {
-            errors.push(FieldError::invalid(&path, indexes, format!("error parsing succeededIndexes: {why}")));
+        let ranges = indexes::parse(indexes, completions).unwrap_or_else(|error| {
+            errors.push(FieldError::invalid(&path, indexes, format!("error parsing succeededIndexes: {error}")));
             vec![]
         });
         total = Some(indexes::count(&ranges));

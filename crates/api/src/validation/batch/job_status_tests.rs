@@ -1,18 +1,18 @@
-//! Cases of writes to a Job's status. In: nothing. Never: anything but assertions.
+//! Tests for Job status validation.
 
 use super::job_tests::kind;
 use crate::validation::{
-    fixtures::{assert_errors, job, texts, with},
+    fixtures::{assert_errors, job, error_strings, with},
     status_update,
 };
 use piecework_json::{Value, json};
 
 #[test]
-fn the_status_lets_in_no_delay_that_an_update_would_refuse() {
+fn status_update_rejects_invalid_backoff_annotation() {
     let old = json!({"metadata": {"name": "j", "namespace": "n", "resourceVersion": "1"}, "spec": {}, "status": {}});
     let new = with(old.clone(), &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))]);
-    let is_refused = |new: &Value, old: &Value| texts(status_update(kind(), new, old)).iter().any(|text| text.contains("backoff-base"));
-    assert!(is_refused(&new, &old) && !is_refused(&new, &new));
+    let is_rejected = |new: &Value, old: &Value| error_strings(status_update(kind(), new, old)).iter().any(|text| text.contains("backoff-base"));
+    assert!(is_rejected(&new, &old) && !is_rejected(&new, &new));
 }
 
 #[test]
@@ -79,13 +79,13 @@ fn status_writes() {
             vec!["status.conditions: Invalid"],
         ),
         (
-            "both ways",
+            "both success and failure",
             json!({}),
             json!({"startTime": start, "conditions": [condition("SuccessCriteriaMet"), condition("FailureTarget")]}),
             vec!["status.conditions: Invalid"],
         ),
         (
-            "back from the end",
+            "terminal conditions removed",
             json!({"startTime": start, "conditions": failed}),
             json!({"startTime": start, "conditions": []}),
             vec![
@@ -119,7 +119,7 @@ fn status_writes() {
         ),
         ("indexes of a plain Job", json!({}), json!({"completedIndexes": "0"}), vec!["status.completedIndexes: Invalid"]),
         (
-            "unreadable indexes",
+            "malformed indexes",
             json!({}),
             json!({"completedIndexes": "x"}),
             vec!["status.completedIndexes: Invalid", "status.completedIndexes: Invalid"],
@@ -128,11 +128,11 @@ fn status_writes() {
         ("an old inconsistency", json!({"active": 1, "ready": 2}), json!({"active": 1, "ready": 2, "failed": 1}), vec![]),
         ("other conditions", json!({}), json!({"conditions": [{"type": "Mine", "status": "True"}]}), vec![]),
     ];
-    for (what, before, after, expected) in rows {
+    for (case, before, after, expected) in rows {
         let (old, new) = (with(job(), &[("/status", before)]), with(job(), &[("/status", after)]));
-        assert_errors(texts(status_update(kind(), &new, &old)), &expected, what);
+        assert_errors(error_strings(status_update(kind(), &new, &old)), &expected, case);
     }
-    /// What, completions, parallelism, the lists before and after, the starts of the errors.
+    /// (case, completions, parallelism, old status, new status, expected error prefixes)
     type Row = (&'static str, i32, i32, Value, Value, Vec<&'static str>);
     let rows: Vec<Row> = vec![
         ("scaled down", 3, 3, json!({"completedIndexes": "0,4", "succeeded": 2}), json!({"completedIndexes": "0", "succeeded": 1}), vec![]),
@@ -171,7 +171,7 @@ fn status_writes() {
         ("failed indexes", 5, 1, json!({}), json!({"failedIndexes": ""}), vec![]),
         ("above the limit", 5, 1, json!({}), json!({"completedIndexes": "5"}), vec!["status.completedIndexes: Invalid"]),
     ];
-    for (what, completions, parallelism, before, after, expected) in rows {
+    for (case, completions, parallelism, before, after, expected) in rows {
         let spec = [
             ("/spec/completionMode", json!("Indexed")),
             ("/spec/completions", json!(completions)),
@@ -180,11 +180,11 @@ fn status_writes() {
         ];
         let indexed = with(job(), &spec);
         let (old, new) = (with(indexed.clone(), &[("/status", before)]), with(indexed, &[("/status", after)]));
-        assert_errors(texts(status_update(kind(), &new, &old)), &expected, what);
+        assert_errors(error_strings(status_update(kind(), &new, &old)), &expected, case);
     }
     let suspended = with(job(), &[("/spec/suspend", json!(true)), ("/status", json!({"startTime": start}))]);
     assert_errors(
-        texts(status_update(kind(), &with(suspended.clone(), &[("/status", json!({}))]), &suspended)),
+        error_strings(status_update(kind(), &with(suspended.clone(), &[("/status", json!({}))]), &suspended)),
         &[],
         "suspend clears startTime",
     );

@@ -1,11 +1,11 @@
-//! Cases of Job validation: create and update. In: nothing. Never: anything but assertions.
+//! Tests for Job create and update validation.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
     kinds::{Kind, by_kind},
     validation::{
-        fixtures::{assert_errors, job, texts, with},
-        rules, update,
+        fixtures::{assert_errors, job, error_strings, with},
+        check_api_rules, update,
     },
 };
 use piecework_json::{Value, json};
@@ -14,18 +14,18 @@ pub(super) fn kind() -> &'static Kind {
     by_kind("batch/v1", "Job").unwrap()
 }
 
-/// Starts of the errors of the seed's Job with changes.
-fn created(changes: &[(&str, Value)]) -> Vec<String> {
-    texts(rules(kind(), &with(job(), changes), None))
+/// Returns the create errors for the example Job with `changes` applied.
+fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
+    error_strings(check_api_rules(kind(), &with(job(), changes), None))
 }
 
 #[test]
-fn the_seeds_job_is_valid() {
-    assert_eq!(texts(crate::validation::create(kind(), &job())), Vec::<String>::new());
+fn example_job_is_valid() {
+    assert_eq!(error_strings(crate::validation::create(kind(), &job())), Vec::<String>::new());
 }
 
 #[test]
-fn exact_texts() {
+fn messages_match_upstream() {
     for (pointer, value, text) in [
         ("/spec/parallelism", json!(-1), "spec.parallelism: Invalid value: -1: must be greater than or equal to 0"),
         ("/spec/completions", json!(-1), "spec.completions: Invalid value: -1: must be greater than or equal to 0"),
@@ -66,8 +66,8 @@ fn exact_texts() {
         ("/spec/template/spec/containers", json!([]), "spec.template.spec.containers: Required value"),
         ("/metadata/name", json!(""), "metadata.name: Required value: name or generateName is required"),
     ] {
-        let found = created(&[(pointer, value)]);
-        assert!(found.iter().any(|f| f == text), "{pointer}: {found:#?}");
+        let actual = create_errors(&[(pointer, value)]);
+        assert!(actual.iter().any(|f| f == text), "{pointer}: {actual:#?}");
     }
 }
 
@@ -85,7 +85,7 @@ fn all_errors_at_once_in_a_stable_order() {
         "spec.template.spec.containers[0].image: Required value",
         "spec.template.spec.restartPolicy: Required value",
     ];
-    assert_errors(created(&changes), &expected, "several");
+    assert_errors(create_errors(&changes), &expected, "several");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn generated_labels_and_selectors() {
         (vec![("/spec/template/metadata/labels/job-name", json!("other"))], vec!["spec.template.metadata.labels[job-name]: Invalid"]),
         (vec![("/spec/template/metadata/labels/job-name", json!(null))], vec!["spec.template.metadata.labels[job-name]: Required"]),
         (vec![("/spec/selector/matchLabels/x", json!("y"))], vec!["spec.selector: Invalid", "spec.template.metadata.labels: Invalid"]),
-        // As a client sends it that replaces a Job with its own manifest.
+        // As sent by a client that replaces a Job with its original manifest.
         (
             vec![("/spec/selector", json!(null)), (labels, json!(null))],
             vec![
@@ -136,16 +136,16 @@ fn generated_labels_and_selectors() {
             vec!["spec.selector.matchExpressions[0].operator: Invalid value: \"Near\": not a valid selector operator"],
         ),
     ] {
-        assert_errors(created(&changes), &expected, &format!("{changes:?}"));
+        assert_errors(create_errors(&changes), &expected, &format!("{changes:?}"));
     }
 }
 
 #[test]
 fn indexed_jobs() {
-    let indexed = |more: &[(&'static str, Value)]| {
+    let indexed = |extra: &[(&'static str, Value)]| {
         let mut changes = vec![("/spec/completionMode", json!("Indexed"))];
-        changes.extend(more.iter().cloned());
-        created(&changes)
+        changes.extend(extra.iter().cloned());
+        create_errors(&changes)
     };
     for (changes, expected) in [
         (vec![], vec![]),
@@ -191,23 +191,23 @@ fn indexed_jobs() {
     }
     for field in ["backoffLimitPerIndex", "successPolicy"] {
         let value = if field == "successPolicy" { json!({"rules": []}) } else { json!(1) };
-        let found = created(&[(&format!("/spec/{field}"), value)]);
-        assert!(found.iter().any(|f| f.ends_with("requires indexed completion mode")), "{found:?}");
+        let actual = create_errors(&[(&format!("/spec/{field}"), value)]);
+        assert!(actual.iter().any(|f| f.ends_with("requires indexed completion mode")), "{actual:?}");
     }
     let long = "a".repeat(62);
-    let mut named = crate::validation::fixtures::prepared(
+    let mut long_name_job = crate::validation::fixtures::prepare(
         "batch/v1",
         "Job",
         json!({"metadata": {"name": &long, "namespace": "d", "uid": "U"},
         "spec": {"completionMode": "Indexed", "completions": 1, "template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}}),
     );
     assert_errors(
-        texts(rules(kind(), &named, None)),
+        error_strings(check_api_rules(kind(), &long_name_job, None)),
         &[&format!("metadata.name: Invalid value: \"{long}\": will not able to create pod with invalid DNS label: {long}-0")],
         "long name",
     );
-    named["spec"]["completions"] = json!(0);
-    assert_errors(texts(rules(kind(), &named, None)), &[], "no completions");
+    long_name_job["spec"]["completions"] = json!(0);
+    assert_errors(error_strings(check_api_rules(kind(), &long_name_job, None)), &[], "no completions");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn managed_by() {
         ),
         (&format!("acme.io/{}", "x".repeat(60)), vec!["spec.managedBy: Too long: may not be more than 63 bytes"]),
     ] {
-        assert_errors(created(&[("/spec/managedBy", json!(value))]), &expected, value);
+        assert_errors(create_errors(&[("/spec/managedBy", json!(value))]), &expected, value);
     }
 }
 
@@ -276,29 +276,29 @@ fn failure_policies() {
     ] {
         let expected: Vec<&str> = expected.iter().map(String::as_str).collect();
         let changes = [("/spec/podReplacementPolicy", json!("Failed")), ("/spec/podFailurePolicy", json!({ "rules": rules }))];
-        assert_errors(created(&changes), &expected, &rules.to_string());
+        assert_errors(create_errors(&changes), &expected, &rules.to_string());
     }
     let policy = ("/spec/podFailurePolicy", json!({"rules": []}));
     assert_errors(
-        created(std::slice::from_ref(&policy)),
+        create_errors(std::slice::from_ref(&policy)),
         &[r#"spec.podReplacementPolicy: Unsupported value: "TerminatingOrFailed": supported values: "Failed""#],
         "replacement",
     );
     let changes = [policy, ("/spec/podReplacementPolicy", json!("Failed")), ("/spec/template/spec/restartPolicy", json!("OnFailure"))];
-    assert_errors(created(&changes), &["spec.template.spec.restartPolicy: Invalid"], "restart policy");
+    assert_errors(create_errors(&changes), &["spec.template.spec.restartPolicy: Invalid"], "restart policy");
 }
 
 #[test]
-fn refusals_come_beside_the_rules() {
-    let found =
-        texts(crate::validation::create(kind(), &with(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))])));
-    assert_errors(found, &["spec.parallelism: Invalid value: -1", "spec.scheduling: Forbidden: piecework"], "scheduling");
+fn reports_unsupported_fields_with_validation_errors() {
+    let actual =
+        error_strings(crate::validation::create(kind(), &with(job(), &[("/spec/parallelism", json!(-1)), ("/spec/scheduling", json!({}))])));
+    assert_errors(actual, &["spec.parallelism: Invalid value: -1", "spec.scheduling: Forbidden: piecework"], "scheduling");
 }
 
 #[test]
 fn updates() {
     let suspended = |changes: &[(&str, Value)]| with(with(job(), &[("/spec/suspend", json!(true))]), changes);
-    /// What, the stored Job, the changes, the starts of the errors.
+    /// (case, stored Job, changes, expected error prefixes)
     type Row = (&'static str, Value, Vec<(&'static str, Value)>, Vec<&'static str>);
     let rows: Vec<Row> = vec![
         ("parallelism", job(), vec![("/spec/parallelism", json!(9))], vec![]),
@@ -326,7 +326,7 @@ fn updates() {
             vec![],
         ),
         (
-            "scale half of it",
+            "scale completions without parallelism",
             with(job(), &[("/spec/completionMode", json!("Indexed"))]),
             vec![("/spec/completions", json!(3))],
             vec!["spec.completions: Invalid value: 3: can only be modified in tandem with spec.parallelism"],
@@ -363,7 +363,7 @@ fn updates() {
         ),
         ("replacement policy", job(), vec![("/spec/podReplacementPolicy", json!("Failed")), ("/spec/suspend", json!(true))], vec![]),
         (
-            "most failed indexes",
+            "maxFailedIndexes",
             with(job(), &[("/spec/completionMode", json!("Indexed")), ("/spec/backoffLimitPerIndex", json!(1))]),
             vec![("/spec/maxFailedIndexes", json!(1))],
             vec![],
@@ -406,10 +406,10 @@ fn updates() {
             vec![],
         ),
     ];
-    for (what, old, changes, expected) in rows {
+    for (case, old, changes, expected) in rows {
         let new = with(old.clone(), &changes);
-        let errors = rules(kind(), &new, Some(&old));
-        assert_errors(texts(errors), &expected, what);
+        let errors = check_api_rules(kind(), &new, Some(&old));
+        assert_errors(error_strings(errors), &expected, case);
     }
     assert_eq!(update(kind(), &job(), &job()), vec![]);
 }
@@ -424,6 +424,6 @@ fn an_old_job_without_prefixed_labels_stays_valid() {
         ],
     );
     let new = with(old.clone(), &[("/spec/parallelism", json!(3))]);
-    assert_errors(texts(rules(kind(), &new, Some(&old))), &[], "update");
-    assert_eq!(rules(kind(), &new, None).len(), 2, "a new one must have them");
+    assert_errors(error_strings(check_api_rules(kind(), &new, Some(&old))), &[], "update");
+    assert_eq!(check_api_rules(kind(), &new, None).len(), 2, "a new Job needs the prefixed labels");
 }

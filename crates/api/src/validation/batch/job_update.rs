@@ -1,42 +1,40 @@
-//! What an update may not change in a Job's spec, beside the rules of creation (spec/jobs.md 2.6).
-//!
-//! In: the new and the stored Job. Out: field errors. Never: a rule about the new Job alone.
+//! Immutability rules for a Job's spec (spec/jobs.md 2.6).
 
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{int, list, present, text},
+        fields::{int, list, is_present, text},
         metadata::{self, IMMUTABLE},
     },
 };
 use piecework_json::{Value, json};
 
-/// All of them, in upstream's order.
-pub fn rules(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let (spec, before) = (&new["spec"], &old["spec"]);
+/// Rejects changes to immutable fields, in upstream's order.
+pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    let (spec, old_spec) = (&new["spec"], &old["spec"]);
     if text(spec, "completionMode") != "Indexed" {
-        metadata::immutable(spec, before, "spec", "completions", errors);
-    } else if spec["completions"] != before["completions"] && present(spec, "completions") && spec["completions"] != spec["parallelism"] {
+        metadata::check_immutable(spec, old_spec, "spec", "completions", errors);
+    } else if spec["completions"] != old_spec["completions"] && is_present(spec, "completions") && spec["completions"] != spec["parallelism"] {
         errors.push(FieldError::invalid(
             "spec.completions",
             spec["completions"].clone(),
             "can only be modified in tandem with spec.parallelism",
         ));
     }
-    metadata::immutable(spec, before, "spec", "selector", errors);
-    if safely_suspended(old) {
-        let comparable = with_suspended_changes(&spec["template"], &before["template"]);
-        metadata::immutable(spec, &json!({"template": comparable}), "spec", "template", errors);
+    metadata::check_immutable(spec, old_spec, "spec", "selector", errors);
+    if is_safely_suspended(old) {
+        let comparable = with_suspended_changes(&spec["template"], &old_spec["template"]);
+        metadata::check_immutable(spec, &json!({"template": comparable}), "spec", "template", errors);
     } else {
-        metadata::immutable(spec, before, "spec", "template", errors);
+        metadata::check_immutable(spec, old_spec, "spec", "template", errors);
     }
     for field in ["completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"] {
-        metadata::immutable(spec, before, "spec", field, errors);
+        metadata::check_immutable(spec, old_spec, "spec", field, errors);
     }
-    scheduling(spec, before, errors);
+    validate_scheduling(spec, old_spec, errors);
 }
 
-fn scheduling(spec: &Value, before: &Value, errors: &mut Vec<FieldError>) {
+fn validate_scheduling(spec: &Value, old_spec: &Value, errors: &mut Vec<FieldError>) {
     let without_count = |spec: &Value| {
         let mut scheduling = spec["scheduling"].clone();
         if let Some(gang) = scheduling.pointer_mut("/schedulingPolicy/gang").and_then(Value::as_object_mut) {
@@ -44,20 +42,21 @@ fn scheduling(spec: &Value, before: &Value, errors: &mut Vec<FieldError>) {
         }
         scheduling
     };
-    if without_count(spec) != without_count(before) {
+    if without_count(spec) != without_count(old_spec) {
         errors.push(FieldError::invalid("spec.scheduling", spec["scheduling"].clone(), IMMUTABLE));
     }
 }
 
-/// Suspended with nothing running: never started, or told so by its condition. The stored Job decides.
-fn safely_suspended(old: &Value) -> bool {
+/// Returns true if the stored Job is suspended with no active Pods, and either never started or has
+/// the `Suspended` condition.
+fn is_safely_suspended(old: &Value) -> bool {
     let status = &old["status"];
     old["spec"]["suspend"] == true
         && int(status, "active").unwrap_or(0) == 0
-        && (!present(status, "startTime") || list(status, "conditions").iter().any(|c| c["type"] == "Suspended" && c["status"] == "True"))
+        && (!is_present(status, "startTime") || list(status, "conditions").iter().any(|c| c["type"] == "Suspended" && c["status"] == "True"))
 }
 
-/// The stored template with those parts of the new one that a suspended Job may change.
+/// Returns the old template with the changes that a suspended Job allows.
 fn with_suspended_changes(new: &Value, old: &Value) -> Value {
     let mut result = old.clone();
     if !result["metadata"].is_object() && new["metadata"].is_object() {
@@ -82,8 +81,8 @@ fn with_suspended_changes(new: &Value, old: &Value) -> Value {
     for containers in ["containers", "initContainers"] {
         let count = list(&new["spec"], containers).len();
         if count == list(&old["spec"], containers).len() {
-            // Resources belong to a container, not to its place.
-            for index in (0..count).filter(|at| new["spec"][containers][at]["name"] == old["spec"][containers][at]["name"]) {
+            // Only copy resources if the container at this index is the same one.
+            for index in (0..count).filter(|index| new["spec"][containers][index]["name"] == old["spec"][containers][index]["name"]) {
                 copy_field(&mut result, new, &format!("/spec/{containers}/{index}"), "resources");
             }
         }

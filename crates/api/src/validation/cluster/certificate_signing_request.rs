@@ -1,20 +1,17 @@
-//! Rules of CertificateSigningRequests (upstream's, of certificates.k8s.io/v1).
-//!
-//! In: the object, on updates also the stored one and which part is written. Out: field errors. Never: a judgement whether to approve or to
-//! sign.
+//! Validates `certificates.k8s.io/v1` CertificateSigningRequests.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
 use crate::{
-    certificates::{LEAST_EXPIRATION_SECONDS, LEGACY, Request},
+    certificates::{MIN_EXPIRATION_SECONDS, LEGACY, Request},
     names,
     status::FieldError,
-    validation::meta::fields::{int, list, repeated, text},
+    validation::meta::fields::{int, list, find_duplicates, text},
 };
 
-/// All that the API reference lists, in the order of messages.
+/// Supported key usages, in the order shown in errors.
 const USAGES: &[&str] = &[
     "any",
     "cert sign",
@@ -40,14 +37,14 @@ const USAGES: &[&str] = &[
     "signing",
     "timestamping",
 ];
-/// Conditions that are decisions: they hold or are not there.
+/// Conditions whose status must be `True` if they are present.
 const DECISIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
-/// A new request, or the main part of a stored one (whose spec cannot change).
-pub fn create(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a create or an update of the main resource.
+pub fn validate(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &request["spec"];
-    if let Err(why) = Request::parse(&decoded(&spec["request"]).unwrap_or_default()) {
-        errors.push(FieldError::invalid("spec.request", spec["request"].clone(), why.to_string()));
+    if let Err(detail) = Request::parse(&decode_string(&spec["request"]).unwrap_or_default()) {
+        errors.push(FieldError::invalid("spec.request", spec["request"].clone(), detail.to_string()));
     }
     let usages = list(spec, "usages");
     if usages.is_empty() {
@@ -58,30 +55,30 @@ pub fn create(request: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>
             errors.push(FieldError::not_supported(format!("spec.usages[{index}]"), usage.as_str().unwrap_or_default(), USAGES));
         }
     }
-    for (index, usage) in repeated(usages) {
+    for (index, usage) in find_duplicates(usages) {
         errors.push(FieldError::duplicate(format!("spec.usages[{index}]"), usage.clone()));
     }
     if text(spec, "signerName") != LEGACY {
-        signer_name(text(spec, "signerName"), errors);
+        validate_signer_name(text(spec, "signerName"), errors);
     } else if old.is_none() {
         errors.push(FieldError::invalid("spec.signerName", LEGACY, "the legacy signerName is not allowed via this API version"));
     }
-    if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < LEAST_EXPIRATION_SECONDS) {
-        let why = format!("may not specify a duration less than {LEAST_EXPIRATION_SECONDS} seconds (10 minutes)");
-        errors.push(FieldError::invalid("spec.expirationSeconds", seconds, why));
+    if let Some(seconds) = int(spec, "expirationSeconds").filter(|seconds| *seconds < MIN_EXPIRATION_SECONDS) {
+        let detail = format!("may not specify a duration less than {MIN_EXPIRATION_SECONDS} seconds (10 minutes)");
+        errors.push(FieldError::invalid("spec.expirationSeconds", seconds, detail));
     }
-    conditions(request, errors);
+    validate_conditions(request, errors);
 }
 
-/// `example.com/whatever`
-fn signer_name(name: &str, errors: &mut Vec<FieldError>) {
+/// Validates a signer name such as `example.com/signer`.
+fn validate_signer_name(name: &str, errors: &mut Vec<FieldError>) {
     const PATH: &str = "spec.signerName";
-    const LONGEST: usize = 571;
+    const MAX_LENGTH: usize = 571;
     if name.is_empty() {
         return errors.push(FieldError::required(PATH, ""));
     }
-    if name.len() > LONGEST {
-        return errors.push(FieldError::invalid(PATH, name, format!("must be no more than {LONGEST} characters")));
+    if name.len() > MAX_LENGTH {
+        return errors.push(FieldError::invalid(PATH, name, format!("must be no more than {MAX_LENGTH} characters")));
     }
     let Some((domain, path)) = name.split_once('/').filter(|(_, path)| !path.contains('/')) else {
         return errors.push(FieldError::invalid(
@@ -90,16 +87,16 @@ fn signer_name(name: &str, errors: &mut Vec<FieldError>) {
             "must be a fully qualified domain and path of the form 'example.com/signer-name'",
         ));
     };
-    errors.extend(names::dns_subdomain(domain).into_iter().map(|why| FieldError::invalid(PATH, domain, why)));
+    errors.extend(names::dns_subdomain(domain).into_iter().map(|detail| FieldError::invalid(PATH, domain, detail)));
     if !domain.contains('.') {
         errors.push(FieldError::invalid(PATH, name, "should be a domain with at least two segments separated by dots"));
     }
     for part in path.split('.') {
-        errors.extend(names::dns_subdomain(part).into_iter().map(|why| FieldError::invalid(PATH, path, why)));
+        errors.extend(names::dns_subdomain(part).into_iter().map(|detail| FieldError::invalid(PATH, path, detail)));
     }
 }
 
-fn conditions(request: &Value, errors: &mut Vec<FieldError>) {
+fn validate_conditions(request: &Value, errors: &mut Vec<FieldError>) {
     let list = list(&request["status"], "conditions");
     let mut seen = BTreeSet::new();
     for (index, condition) in list.iter().enumerate() {
@@ -124,24 +121,24 @@ fn conditions(request: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A decision once made stands.
-pub fn approval_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    conditions(new, errors);
+/// Validates a write to `/approval`. Existing decisions cannot be removed.
+pub fn validate_approval(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    validate_conditions(new, errors);
     for kind in DECISIONS {
-        if decision(old, kind).is_some() && decision(new, kind).is_none() {
+        if find_condition(old, kind).is_some() && find_condition(new, kind).is_none() {
             errors.push(FieldError::forbidden("status.conditions", format!("updates may not remove a condition of type {kind:?}")));
         }
     }
-    if decision(new, "Failed").is_some() && decision(old, "Failed").is_none() {
+    if find_condition(new, "Failed").is_some() && find_condition(old, "Failed").is_none() {
         errors.push(FieldError::forbidden("status.conditions", "updates may not add a condition of type \"Failed\""));
     }
 }
 
-/// A certificate once issued stands, and so does every decision.
-pub fn status_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    conditions(new, errors);
+/// Validates a write to `/status`. Decisions and an issued certificate cannot be changed.
+pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    validate_conditions(new, errors);
     for kind in ["Approved", "Denied"] {
-        match (decision(old, kind), decision(new, kind)) {
+        match (find_condition(old, kind), find_condition(new, kind)) {
             (None, Some(_)) => {
                 errors.push(FieldError::forbidden("status.conditions", format!("updates may not add a condition of type {kind:?}")));
             }
@@ -151,25 +148,25 @@ pub fn status_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
             _ => {}
         }
     }
-    if decision(old, "Failed").is_some() && decision(new, "Failed").is_none() {
+    if find_condition(old, "Failed").is_some() && find_condition(new, "Failed").is_none() {
         errors.push(FieldError::forbidden("status.conditions", "updates may not remove a condition of type \"Failed\""));
     }
-    let certificate = |request: &Value| decoded(&request["status"]["certificate"]).unwrap_or_default();
+    let certificate = |request: &Value| decode_string(&request["status"]["certificate"]).unwrap_or_default();
     let (before, after) = (certificate(old), certificate(new));
     if !before.is_empty() && before != after {
         errors.push(FieldError::forbidden("status.certificate", "updates may not modify existing certificate content"));
     } else if before != after && !after.is_empty() && !after.contains("-----BEGIN CERTIFICATE-----") {
-        let why = "must contain at least one CERTIFICATE PEM block";
-        errors.push(FieldError::invalid("status.certificate", "<certificate data>", why));
+        let detail = "must contain at least one CERTIFICATE PEM block";
+        errors.push(FieldError::invalid("status.certificate", "<certificate data>", detail));
     }
 }
 
-fn decision<'a>(request: &'a Value, kind: &str) -> Option<&'a Value> {
+fn find_condition<'a>(request: &'a Value, kind: &str) -> Option<&'a Value> {
     list(&request["status"], "conditions").iter().find(|condition| condition["type"] == kind)
 }
 
-/// Bytes of the API as text; None for what is absent.
-fn decoded(value: &Value) -> Option<String> {
+/// Decodes a base64 field as a string. Returns `None` if it is absent or invalid.
+fn decode_string(value: &Value) -> Option<String> {
     STANDARD.decode(value.as_str()?).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -192,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_requests() {
+    fn validates_spec() {
         let rows: [(Value, &[&str]); 10] = [
             (json!({}), &[]),
             (json!({"expirationSeconds": 600}), &[]),
@@ -207,19 +204,20 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let mut errors = vec![];
-            create(&request(spec.clone()), None, &mut errors);
+            validate(&request(spec.clone()), None, &mut errors);
             assert_eq!(paths(&errors), expected, "{spec}");
         }
     }
 
     #[test]
-    fn decisions_stand() {
+    fn decisions_are_immutable() {
         let with = |kinds: &[&str], certificate: &str| {
             let conditions: Vec<Value> = kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
             json!({"status": {"conditions": conditions, "certificate": STANDARD.encode(certificate)}})
         };
         let certificate = "-----BEGIN CERTIFICATE-----\n";
-        // Old and new conditions, old and new certificates; errors of an approval, errors of a status.
+        // (old conditions, new conditions, old certificate, new certificate, approval errors,
+        // status errors)
         let rows = [
             (vec![], vec!["Approved"], "", "", 0, 1),
             (vec!["Approved"], vec!["Approved"], "", certificate, 0, 0),
@@ -233,8 +231,8 @@ mod tests {
         for (before, after, old, new, approval, status) in rows {
             let (old, new) = (with(&before, old), with(&after, new));
             let (mut by_approver, mut by_signer) = (vec![], vec![]);
-            approval_update(&new, &old, &mut by_approver);
-            status_update(&new, &old, &mut by_signer);
+            validate_approval(&new, &old, &mut by_approver);
+            validate_status(&new, &old, &mut by_signer);
             assert_eq!((by_approver.len(), by_signer.len()), (approval, status), "{before:?} -> {after:?}: {by_approver:?} {by_signer:?}");
         }
     }

@@ -1,23 +1,24 @@
-//! Rules of Events, in both forms.
+//! Validates core and `events.k8s.io` Events.
 //!
-//! In: an Event (and the stored one). Out: field errors, with the names that fields have in the core form, as upstream. Never: a strictness
-//! that old recorders, which write Events without `eventTime`, cannot meet.
+//! As upstream, errors use the core field names, and core Events without `eventTime` are checked
+//! leniently for legacy recorders.
 
 use crate::{
     events, meta, names,
     status::FieldError,
     validation::meta::{
-        fields::{int, present, text},
+        fields::{int, is_present, text},
         metadata::IMMUTABLE,
     },
 };
 use piecework_json::{Value, json};
 
-/// Longest reason, action, and name of an instance; longest message, in bytes (API reference, Event of events.k8s.io/v1).
-const MAX_WORD: usize = 128;
-const MAX_MESSAGE: usize = 1024;
-/// What a writer of the younger form cannot change, in upstream's order.
-const FROZEN: &[&str] = &[
+/// Maximum length of `reason`, `action` and `reportingInstance` (API reference, Event).
+const MAX_FIELD_BYTES: usize = 128;
+/// Maximum length of the message.
+const MAX_MESSAGE_BYTES: usize = 1024;
+/// Fields that are immutable through `events.k8s.io`, in upstream's order.
+const IMMUTABLE_FIELDS: &[&str] = &[
     "involvedObject",
     "reason",
     "message",
@@ -33,50 +34,50 @@ const FROZEN: &[&str] = &[
     "reportingInstance",
 ];
 
-/// Every Event in its core form.
-pub fn every(event: &Value, errors: &mut Vec<FieldError>) {
-    let (namespace, of) = (meta::namespace(event), text(&event["involvedObject"], "namespace"));
-    let timed = present(event, "eventTime");
-    // One about a cluster-wide object lives in `default`.
-    let fits = match of {
-        "" => namespace == "default" || (timed && namespace == "kube-system"),
-        of => timed || of == namespace,
+/// Applies the rules for all Events, given in core form.
+pub fn validate_core(event: &Value, errors: &mut Vec<FieldError>) {
+    let (namespace, object_namespace) = (meta::namespace(event), text(&event["involvedObject"], "namespace"));
+    let has_event_time = is_present(event, "eventTime");
+    // Events about cluster-scoped objects belong in `default`.
+    let namespace_matches = match object_namespace {
+        "" => namespace == "default" || (has_event_time && namespace == "kube-system"),
+        object_namespace => has_event_time || object_namespace == namespace,
     };
-    if !fits {
-        errors.push(FieldError::invalid("involvedObject.namespace", of, "does not match event.namespace"));
+    if !namespace_matches {
+        errors.push(FieldError::invalid("involvedObject.namespace", object_namespace, "does not match event.namespace"));
     }
-    if !timed {
+    if !has_event_time {
         return;
     }
     let reporter = text(event, "reportingComponent");
     if reporter.is_empty() {
         errors.push(FieldError::required("reportingController", ""));
     }
-    errors.extend(names::qualified_name(reporter).into_iter().map(|why| FieldError::invalid("reportingController", reporter, why)));
+    errors.extend(names::qualified_name(reporter).into_iter().map(|message| FieldError::invalid("reportingController", reporter, message)));
     for field in ["reportingInstance", "action", "reason"] {
         if text(event, field).is_empty() {
             errors.push(FieldError::required(field, ""));
         }
-        short(event, field, MAX_WORD, errors);
+        validate_length(event, field, MAX_FIELD_BYTES, errors);
     }
-    short(event, "message", MAX_MESSAGE, errors);
+    validate_length(event, "message", MAX_MESSAGE_BYTES, errors);
 }
 
-/// An Event of `events.k8s.io`: complete, and afterwards only its series changes.
-pub fn events(event: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates an `events.k8s.io` Event. Only its series may change after creation.
+pub fn validate_events_v1(event: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let event = &events::to_core(event.clone());
-    every(event, errors);
+    validate_core(event, errors);
     let Some(old) = old else {
-        series(event, errors);
-        return complete(event, errors);
+        validate_series(event, errors);
+        return validate_new_event(event, errors);
     };
     let old = &events::to_core(old.clone());
     if event["series"] != old["series"] {
-        series(event, errors);
+        validate_series(event, errors);
     }
-    // Typed clients leave out what is empty.
+    // Typed clients omit empty values.
     let unset = |value: &Value| value.is_null() || *value == json!("") || *value == json!(0) || *value == json!({});
-    for field in FROZEN {
+    for field in IMMUTABLE_FIELDS {
         let stored = if *field == "reportingController" { "reportingComponent" } else { field };
         if event[stored] != old[stored] && !(unset(&event[stored]) && unset(&old[stored])) {
             errors.push(FieldError::invalid(*field, event[stored].clone(), IMMUTABLE));
@@ -84,8 +85,8 @@ pub fn events(event: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) 
     }
 }
 
-fn complete(event: &Value, errors: &mut Vec<FieldError>) {
-    if !present(event, "eventTime") {
+fn validate_new_event(event: &Value, errors: &mut Vec<FieldError>) {
+    if !is_present(event, "eventTime") {
         errors.push(FieldError::required("eventTime", ""));
     }
     let kind = text(event, "type");
@@ -94,15 +95,15 @@ fn complete(event: &Value, errors: &mut Vec<FieldError>) {
     }
     let source = &event["source"];
     let set = [
-        (present(event, "firstTimestamp"), "firstTimestamp"),
-        (present(event, "lastTimestamp"), "lastTimestamp"),
+        (is_present(event, "firstTimestamp"), "firstTimestamp"),
+        (is_present(event, "lastTimestamp"), "lastTimestamp"),
         (int(event, "count").is_some_and(|count| count != 0), "count"),
         (!text(source, "component").is_empty() || !text(source, "host").is_empty(), "source"),
     ];
     errors.extend(set.into_iter().filter(|(set, _)| *set).map(|(_, field)| FieldError::invalid(field, "", "needs to be unset")));
 }
 
-fn series(event: &Value, errors: &mut Vec<FieldError>) {
+fn validate_series(event: &Value, errors: &mut Vec<FieldError>) {
     let series = &event["series"];
     if series.is_null() {
         return;
@@ -110,13 +111,13 @@ fn series(event: &Value, errors: &mut Vec<FieldError>) {
     if int(series, "count").is_none_or(|count| count < 2) {
         errors.push(FieldError::invalid("series.count", "", "should be at least 2"));
     }
-    if !present(series, "lastObservedTime") {
+    if !is_present(series, "lastObservedTime") {
         errors.push(FieldError::required("series.lastObservedTime", ""));
     }
 }
 
-fn short(event: &Value, field: &str, most: usize, errors: &mut Vec<FieldError>) {
-    if text(event, field).len() > most {
-        errors.push(FieldError::invalid(field, "", format!("can have at most {most} characters")));
+fn validate_length(event: &Value, field: &str, max_length: usize, errors: &mut Vec<FieldError>) {
+    if text(event, field).len() > max_length {
+        errors.push(FieldError::invalid(field, "", format!("can have at most {max_length} characters")));
     }
 }

@@ -7,10 +7,10 @@ use crate::{
 };
 use piecework_json::Value;
 
-/// Upstream names the field twice.
+/// Upstream repeats the field name in this path.
 const LEASE_STRATEGY: &str = "spec.strategy.strategy";
 
-/// A Lease.
+/// Validates a Lease's spec.
 pub fn validate(lease: &Value, _old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &lease["spec"];
     if let Some(seconds) = int(spec, "leaseDurationSeconds").filter(|s| *s <= 0) {
@@ -21,7 +21,7 @@ pub fn validate(lease: &Value, _old: Option<&Value>, errors: &mut Vec<FieldError
     }
     let strategy = text(spec, "strategy");
     if strategy.contains('/') {
-        errors.extend(names::qualified_name(strategy).into_iter().map(|why| FieldError::invalid(LEASE_STRATEGY, strategy, why)));
+        errors.extend(names::qualified_name(strategy).into_iter().map(|message| FieldError::invalid(LEASE_STRATEGY, strategy, message)));
     } else if !spec["strategy"].is_null() && strategy != "OldestEmulationVersion" {
         errors.push(FieldError::not_supported(LEASE_STRATEGY, strategy, &["OldestEmulationVersion"]));
     }

@@ -10,22 +10,22 @@ use crate::{
 };
 use piecework_json::Value;
 
-/// A new Namespace: finalizers of its content.
+/// Validates the `spec.finalizers` of a new Namespace.
 pub fn validate(namespace: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     if old.is_some() {
         return;
     }
     for finalizer in list(&namespace["spec"], "finalizers") {
-        errors.extend(metadata::finalizer_name(finalizer.as_str().unwrap_or_default(), "spec.finalizers"));
+        errors.extend(metadata::validate_finalizer_name(finalizer.as_str().unwrap_or_default(), "spec.finalizers"));
     }
 }
 
-/// What a Namespace's status says has to fit its metadata.
+/// Checks that the phase is consistent with `deletionTimestamp`.
 pub fn validate_status(namespace: &Value, _old: &Value, errors: &mut Vec<FieldError>) {
-    let (expected, state) = if meta::deleting(namespace) { ("Terminating", "not empty") } else { ("Active", "empty") };
+    let (expected, state) = if meta::is_deleting(namespace) { ("Terminating", "not empty") } else { ("Active", "empty") };
     let phase = text(&namespace["status"], "phase");
     if phase != expected {
-        let why = format!("may only be '{expected}' if `deletionTimestamp` is {state}");
-        errors.push(FieldError::invalid("status.Phase", phase, why));
+        let message = format!("may only be '{expected}' if `deletionTimestamp` is {state}");
+        errors.push(FieldError::invalid("status.Phase", phase, message));
     }
 }

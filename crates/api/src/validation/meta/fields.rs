@@ -1,38 +1,36 @@
-//! Reading fields of an object whose types were checked by `decode`.
-//!
-//! In: a value. Out: borrowed parts; absent, null and wrong types read as empty. Never: an error, a copy.
+//! Field accessors and generic checks. Absent, null and mistyped fields read as empty.
 
 use crate::status::{FieldError, FieldErrorKind};
 use piecework_json::{Map, Text, Value};
 use std::collections::BTreeSet;
 
-/// A text field, "" when absent.
+/// Returns a string field, or `""` if absent.
 pub fn text<'a>(object: &'a Value, field: &str) -> &'a str {
     object[field].as_str().unwrap_or("")
 }
-/// A list field, empty when absent.
+/// Returns a list field, or an empty slice if absent.
 pub fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
     object[field].as_array().map_or(&[], Vec::as_slice)
 }
-/// An integer field.
+/// Returns an integer field.
 pub fn int(object: &Value, field: &str) -> Option<i64> {
     object[field].as_i64()
 }
-/// Whether the field is there and not null.
-pub fn present(object: &Value, field: &str) -> bool {
+/// Returns true if the field is set and not null.
+pub fn is_present(object: &Value, field: &str) -> bool {
     !object[field].is_null()
 }
-/// The entries of a map.
+/// Iterates over the entries of a map.
 pub fn entries(object: &Value) -> impl Iterator<Item = (&Text, &Value)> {
     object.as_object().into_iter().flat_map(Map::iter)
 }
-/// The items that an earlier one equals, with their places.
-pub fn repeated(items: &[Value]) -> impl Iterator<Item = (usize, &Value)> {
+/// Returns each item that equals an earlier one, with its index.
+pub fn find_duplicates(items: &[Value]) -> impl Iterator<Item = (usize, &Value)> {
     let mut seen = BTreeSet::new();
     items.iter().enumerate().filter(move |(_, item)| !seen.insert(item.to_string()))
 }
 
-/// What every number below zero gets.
+/// Error detail for a negative number.
 pub const NON_NEGATIVE: &str = "must be greater than or equal to 0";
 
 /// Reports a negative number.
@@ -42,8 +40,8 @@ pub fn non_negative(object: &Value, path: &str, field: &str, errors: &mut Vec<Fi
     }
 }
 
-/// A broken rule about an object as a whole, which is not shown.
-pub fn invalid_whole(path: impl Into<String>, detail: impl Into<String>) -> FieldError {
+/// Creates an `Invalid` error that does not show the value.
+pub fn invalid_without_value(path: impl Into<String>, detail: impl Into<String>) -> FieldError {
     FieldError { kind: FieldErrorKind::Invalid, path: path.into(), value: None, detail: detail.into() }
 }
 
@@ -54,7 +52,7 @@ pub fn in_range(object: &Value, path: &str, field: &str, low: i64, high: i64, er
     }
 }
 
-/// Reports a text that is not one of `allowed`. "" is left to the caller.
+/// Reports a non-empty string that is not in `allowed`.
 pub fn one_of(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
     let value = text(object, field);
     if !value.is_empty() && !allowed.contains(&value) {
@@ -63,18 +61,18 @@ pub fn one_of(object: &Value, path: &str, field: &str, allowed: &[&str], errors:
     }
 }
 
-/// The same for a field whose empty text is a value like any other, not "unset".
-pub fn among(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
+/// Like `one_of`, but also rejects the empty string.
+pub fn one_of_strict(object: &Value, path: &str, field: &str, allowed: &[&str], errors: &mut Vec<FieldError>) {
     if object[field] == "" {
         errors.push(FieldError::not_supported(format!("{path}.{field}"), "", allowed));
     }
     one_of(object, path, field, allowed, errors);
 }
 
-/// Reports each sentence of a rule about a text field; "" is left to the caller.
-pub fn shaped(object: &Value, path: &str, field: &str, rule: fn(&str) -> Vec<String>, errors: &mut Vec<FieldError>) {
+/// Reports each message that `rule` returns for a non-empty string field.
+pub fn check_format(object: &Value, path: &str, field: &str, rule: fn(&str) -> Vec<String>, errors: &mut Vec<FieldError>) {
     let value = text(object, field);
     if !value.is_empty() {
-        errors.extend(rule(value).into_iter().map(|why| FieldError::invalid(format!("{path}.{field}"), value, why)));
+        errors.extend(rule(value).into_iter().map(|message| FieldError::invalid(format!("{path}.{field}"), value, message)));
     }
 }

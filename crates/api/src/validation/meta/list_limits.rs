@@ -1,10 +1,8 @@
-//! How many parts of each sort one object may have.
+//! Limits on the number of containers, volumes, ports and similar items per object.
 //!
-//! In: an object, and the stored one. Out: which there are too many of. Never: a bound that a manifest of a person or of a workflow
-//! engine comes near.
-//!
-//! Upstream has none but the size of the whole. But controllers, scheduler and agent go through products of these numbers (containers and
-//! volumes, ports and ports) whenever they look at the object, on the threads that also answer requests.
+//! Upstream only limits the total size. Here the controllers, scheduler and agent do work
+//! proportional to products of these counts on threads that also serve requests. The limits are far
+//! above what real manifests use.
 
 use piecework_json::Value;
 
@@ -14,66 +12,68 @@ use crate::{
     status::FieldError,
 };
 
-/// The most containers of a Pod with its init containers; and as many ephemeral ones, and terms of affinity to other Pods.
-pub const MAXIMUM_CONTAINERS: usize = 256;
-/// The most volumes of a Pod, ports of a Service, owners of an object, and expressions of all its label selectors.
-pub const MAXIMUM_PARTS: usize = 1024;
-/// The most mounts of all containers of a Pod together, and as many ports.
-pub const MAXIMUM_PARTS_OF_CONTAINERS: usize = 8192;
+/// Maximum number of app and init containers combined. Also applies separately to ephemeral
+/// containers and Pod affinity terms.
+pub const MAX_CONTAINERS: usize = 256;
+/// Maximum number of volumes, Service ports, owner references or label selector expressions.
+pub const MAX_ITEMS: usize = 1024;
+/// Maximum number of volume mounts, and of ports, across all of a Pod's containers.
+pub const MAX_CONTAINER_ITEMS: usize = 8192;
 
-/// Type, the field or fields that have it, and the most.
-const BOUNDS: [(&str, &str, usize); 9] = [
-    ("Container", "containers", MAXIMUM_CONTAINERS),
-    ("EphemeralContainer", "ephemeralContainers", MAXIMUM_CONTAINERS),
-    ("PodAffinityTerm", "affinity", MAXIMUM_CONTAINERS),
-    ("Volume", "volumes", MAXIMUM_PARTS),
-    ("ServicePort", "ports", MAXIMUM_PARTS),
-    ("OwnerReference", "ownerReferences", MAXIMUM_PARTS),
-    ("LabelSelectorRequirement", "matchExpressions", MAXIMUM_PARTS),
-    ("VolumeMount", "volumeMounts", MAXIMUM_PARTS_OF_CONTAINERS),
-    ("ContainerPort", "containers[].ports", MAXIMUM_PARTS_OF_CONTAINERS),
+/// Limits as `(schema type, reported field, maximum)`.
+const LIMITS: [(&str, &str, usize); 9] = [
+    ("Container", "containers", MAX_CONTAINERS),
+    ("EphemeralContainer", "ephemeralContainers", MAX_CONTAINERS),
+    ("PodAffinityTerm", "affinity", MAX_CONTAINERS),
+    ("Volume", "volumes", MAX_ITEMS),
+    ("ServicePort", "ports", MAX_ITEMS),
+    ("OwnerReference", "ownerReferences", MAX_ITEMS),
+    ("LabelSelectorRequirement", "matchExpressions", MAX_ITEMS),
+    ("VolumeMount", "volumeMounts", MAX_CONTAINER_ITEMS),
+    ("ContainerPort", "containers[].ports", MAX_CONTAINER_ITEMS),
 ];
 
-/// What was let in stays, but does not grow.
-pub fn excess(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<FieldError> {
+/// Returns an error for the first exceeded limit. A stored object that is already over a limit
+/// stays valid as long as that count does not grow.
+pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Option<FieldError> {
     if old.is_some_and(|old| {
         new["spec"].is_object() && old["spec"] == new["spec"] && old["metadata"]["ownerReferences"] == new["metadata"]["ownerReferences"]
     }) {
         return None;
     }
-    if objects(new) <= MAXIMUM_CONTAINERS {
+    if count_objects(new) <= MAX_CONTAINERS {
         return None;
     }
     let types = |object: &Value| {
-        let mut found = Vec::new();
-        schema::definition(kind.definition).into_iter().for_each(|definition| collect(definition, object, &mut found));
-        found
+        let mut definitions = Vec::new();
+        schema::definition(kind.definition).into_iter().for_each(|definition| collect(definition, object, &mut definitions));
+        definitions
     };
     let count = |types: &[&Definition], name: &str| types.iter().filter(|definition| definition.short_name() == name).count();
-    let now = types(new);
-    BOUNDS.iter().filter(|(_, _, most)| now.len() > *most).find_map(|(name, field, most)| {
-        let (now, before) = (count(&now, name), old.map_or(0, |old| count(&types(old), name)));
-        (now > before.max(*most)).then(|| FieldError::too_many(*field, now, *most))
+    let current = types(new);
+    LIMITS.iter().filter(|(_, _, max)| current.len() > *max).find_map(|(name, field, max)| {
+        let (current, before) = (count(&current, name), old.map_or(0, |old| count(&types(old), name)));
+        (current > before.max(*max)).then(|| FieldError::too_many(*field, current, *max))
     })
 }
 
-/// Of all types together. Nearly always fewer than the least bound.
-fn objects(value: &Value) -> usize {
+/// Counts all nested objects. The total is almost always below the smallest limit.
+fn count_objects(value: &Value) -> usize {
     match value {
-        Value::Object(map) => 1 + map.values().map(objects).sum::<usize>(),
-        Value::Array(list) => list.iter().map(objects).sum(),
+        Value::Object(map) => 1 + map.values().map(count_objects).sum::<usize>(),
+        Value::Array(list) => list.iter().map(count_objects).sum(),
         _ => 0,
     }
 }
 
-fn collect(definition: &'static Definition, object: &Value, found: &mut Vec<&'static Definition>) {
-    found.push(definition);
+fn collect(definition: &'static Definition, object: &Value, definitions: &mut Vec<&'static Definition>) {
+    definitions.push(definition);
     for (name, value) in object.as_object().into_iter().flatten().filter(|(_, value)| value.is_object() || value.is_array()) {
         match (definition.field(name).map(|field| &field.field_type), value) {
-            (Some(Type::Object(id)), _) => collect(id.get(), value, found),
+            (Some(Type::Object(id)), _) => collect(id.get(), value, definitions),
             (Some(Type::List(element)), Value::Array(items)) => {
                 let Type::Object(id) = &**element else { continue };
-                items.iter().for_each(|item| collect(id.get(), item, found));
+                items.iter().for_each(|item| collect(id.get(), item, definitions));
             }
             _ => {}
         }
@@ -88,21 +88,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_bound_is_of_a_type_that_exists() {
-        for (name, _, _) in BOUNDS {
+    fn limits_name_existing_types() {
+        for (name, _, _) in LIMITS {
             assert!(schema::definitions().iter().any(|definition| definition.short_name() == name), "{name}");
         }
     }
 
     #[test]
-    fn parts_are_counted_wherever_they_are_and_may_stay() {
+    fn rejects_only_growth_beyond_limit() {
         let job =
             |count: usize| json!({"spec": {"template": {"spec": {"initContainers": [{}], "containers": vec![json!({}); count - 1]}}}});
-        let (kind, most) = (crate::kinds::by_kind("batch/v1", "Job").unwrap(), MAXIMUM_CONTAINERS);
-        for (now, before, refused) in
-            [(most, None, false), (most + 1, None, true), (most + 1, Some(most + 2), false), (most + 2, Some(most + 1), true)]
+        let (kind, max) = (crate::kinds::by_kind("batch/v1", "Job").unwrap(), MAX_CONTAINERS);
+        for (current, before, rejected) in
+            [(max, None, false), (max + 1, None, true), (max + 1, Some(max + 2), false), (max + 2, Some(max + 1), true)]
         {
-            assert_eq!(excess(kind, &job(now), before.map(job).as_ref()).is_some(), refused, "{now} {before:?}");
+            assert_eq!(check_list_limits(kind, &job(current), before.map(job).as_ref()).is_some(), rejected, "{current} {before:?}");
         }
     }
 }

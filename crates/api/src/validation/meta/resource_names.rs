@@ -1,14 +1,12 @@
-//! Which resources may be named where, and which amounts of them make sense (upstream's lists).
-//!
-//! In: a name and an amount, the path of the field. Out: field errors. Never: what this version honours of them (`supported`).
+//! Validates resource names and amounts against upstream's lists of standard resources.
 
 use super::fields::NON_NEGATIVE;
 use crate::{names, status::FieldError, validation::pod::resources::parse};
 use piecework_json::Value;
 
-/// What containers ask for.
+/// Standard container resources.
 const CONTAINER: &[&str] = &["cpu", "memory", "ephemeral-storage"];
-/// Other amounts that a quota may limit.
+/// Additional compute and storage resources that a quota may limit.
 const QUOTA_AMOUNTS: &[&str] = &[
     "requests.cpu",
     "requests.memory",
@@ -18,7 +16,7 @@ const QUOTA_AMOUNTS: &[&str] = &[
     "limits.memory",
     "limits.ephemeral-storage",
 ];
-/// Numbers of objects.
+/// Object counts that a quota may limit.
 const COUNTS: &[&str] = &[
     "pods",
     "resourcequotas",
@@ -33,67 +31,68 @@ const COUNTS: &[&str] = &[
 const HUGE_PAGES: &str = "hugepages-";
 const REQUESTS: &str = "requests.";
 
-/// Whether quotas know the name by heart.
-pub fn standard_for_quota(name: &str) -> bool {
+/// Returns true for a standard quota resource name.
+pub fn is_standard_for_quota(name: &str) -> bool {
     let huge = name.strip_prefix(REQUESTS).unwrap_or(name).starts_with(HUGE_PAGES);
     huge || [CONTAINER, QUOTA_AMOUNTS, COUNTS].iter().any(|list| list.contains(&name))
 }
 
-/// Any resource: a standard one, or one with a domain. False: it is neither.
-pub fn any(name: &str, path: &str, errors: &mut Vec<FieldError>) -> bool {
+/// Checks that a resource name is standard or domain-qualified. Returns true if it is valid.
+pub fn validate_name(name: &str, path: &str, errors: &mut Vec<FieldError>) -> bool {
     let before = errors.len();
-    errors.extend(names::qualified_name(name).into_iter().map(|why| FieldError::invalid(path, name, why)));
-    if errors.len() == before && !name.contains('/') && name != "storage" && !standard_for_quota(name) {
+    errors.extend(names::qualified_name(name).into_iter().map(|error| FieldError::invalid(path, name, error)));
+    if errors.len() == before && !name.contains('/') && name != "storage" && !is_standard_for_quota(name) {
         errors.push(FieldError::invalid(path, name, "must be a standard resource type or fully qualified"));
     }
     errors.len() == before
 }
 
-/// A key of a quota's `hard` and `used`.
-pub fn quota(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    any(name, path, errors);
-    if !name.contains('/') && !standard_for_quota(name) {
+/// Validates a key of a quota's `hard` or `used`.
+pub fn validate_quota_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+    validate_name(name, path, errors);
+    if !name.contains('/') && !is_standard_for_quota(name) {
         errors.push(FieldError::invalid(path, name, "must be a standard resource for quota"));
     }
 }
 
-/// What a container can be limited in.
-pub fn container(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    any(name, path, errors);
+/// Validates a container resource name.
+pub fn validate_container_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+    validate_name(name, path, errors);
     if !name.contains('/') {
         if !CONTAINER.contains(&name) && !name.starts_with(HUGE_PAGES) {
             errors.push(FieldError::invalid(path, name, "must be a standard resource for containers"));
         }
-    } else if !native(name) && !extended(name) {
+    } else if !is_native(name) && !is_extended(name) {
         errors.push(FieldError::invalid(path, name, "doesn't follow extended resource name standard"));
     }
 }
 
-/// Not below zero, and whole where things are counted.
-pub fn amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that an amount is non-negative, and an integer for counts and extended resources.
+pub fn validate_amount(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match parse(value) {
-        Err(why) => errors.push(FieldError::invalid(path, value.clone(), why.to_string())),
+        Err(error) => errors.push(FieldError::invalid(path, value.clone(), error.to_string())),
         Ok(amount) => {
-            if amount.negative() {
+            if amount.is_negative() {
                 errors.push(FieldError::invalid(path, value.clone(), NON_NEGATIVE));
             }
-            if !amount.whole() && (COUNTS.contains(&name) || extended(name)) {
+            if !amount.is_integer() && (COUNTS.contains(&name) || is_extended(name)) {
                 errors.push(FieldError::invalid(path, value.clone(), "must be an integer"));
             }
         }
     }
 }
 
-/// What only one container can have at a time: no node promises more of it than there is.
-pub fn exclusive(name: &str) -> bool {
-    !native(name) || name.starts_with(HUGE_PAGES)
+/// Returns true if the resource cannot be overcommitted.
+pub fn is_exclusive(name: &str) -> bool {
+    !is_native(name) || name.starts_with(HUGE_PAGES)
 }
 
-fn native(name: &str) -> bool {
+fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// One that somebody else's device plugin counts; its name must fit into a quota, too.
-fn extended(name: &str) -> bool {
-    !native(name) && !name.starts_with(REQUESTS) && names::qualified_name(&format!("{REQUESTS}{name}")).is_empty()
+/// Returns true for an extended resource. Its name must also be valid with the quota prefix
+/// `requests.`.
+fn is_extended(name: &str) -> bool {
+    !is_native(name) && !name.starts_with(REQUESTS) && names::qualified_name(&format!("{REQUESTS}{name}")).is_empty()
 }

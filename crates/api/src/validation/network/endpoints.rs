@@ -1,34 +1,32 @@
-//! Rules of Endpoints and EndpointSlices.
-//!
-//! In: the object (and the stored slice). Out: field errors. Never: a look at the Pods behind the addresses.
+//! Validates Endpoints and EndpointSlices.
 
-use super::service::{PROTOCOLS, VALID_IP, application, port_number};
+use super::service::{PROTOCOLS, VALID_IP, validate_app_protocol, validate_port_number};
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{list, one_of, shaped, text},
+        fields::{list, one_of, check_format, text},
         metadata::IMMUTABLE,
     },
 };
 use piecework_json::Value;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// Most endpoints of one slice.
+/// Maximum number of endpoints per slice.
 const MAX_SLICE_ENDPOINTS: usize = 1000;
-/// Most addresses of one endpoint.
+/// Maximum number of addresses per endpoint.
 const MAX_ENDPOINT_ADDRESSES: usize = 100;
-/// Most ports of one slice.
+/// Maximum number of ports per slice.
 const MAX_SLICE_PORTS: usize = 20_000;
 
-/// Addresses that no other machine can reach.
-fn special(value: &str, path: &str, errors: &mut Vec<FieldError>) {
+/// Rejects addresses that are unreachable from other hosts.
+fn validate_routable_ip(value: &str, path: &str, errors: &mut Vec<FieldError>) {
     let Ok(address) = value.parse::<IpAddr>() else {
         return errors.push(FieldError::invalid(path, value, "must be a valid IP address"));
     };
     let (local, local_multicast) = match address {
-        IpAddr::V4(four) => (four.is_link_local(), four.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(six) => (six.is_unicast_link_local(), six.segments()[0] & 0xff0f == 0xff02),
+        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
+        IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] & 0xff0f == 0xff02),
     };
     let rules = [
         (address.is_unspecified(), format!("may not be unspecified ({value})")),
@@ -36,11 +34,11 @@ fn special(value: &str, path: &str, errors: &mut Vec<FieldError>) {
         (local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)".to_owned()),
         (local_multicast, "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)".to_owned()),
     ];
-    errors.extend(rules.into_iter().filter(|(broken, _)| *broken).map(|(_, why)| FieldError::invalid(path, value, why)));
+    errors.extend(rules.into_iter().filter(|(violated, _)| *violated).map(|(_, message)| FieldError::invalid(path, value, message)));
 }
 
-/// Endpoints.
-pub fn endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
+/// Validates an Endpoints object.
+pub fn validate_endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
     for (index, subset) in list(endpoints, "subsets").iter().enumerate() {
         let path = format!("subsets[{index}]");
         if list(subset, "addresses").is_empty() && list(subset, "notReadyAddresses").is_empty() {
@@ -48,7 +46,7 @@ pub fn endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
         }
         for field in ["addresses", "notReadyAddresses"] {
             for (index, address) in list(subset, field).iter().enumerate() {
-                endpoint(address, &format!("{path}.{field}[{index}]"), errors);
+                validate_address(address, &format!("{path}.{field}[{index}]"), errors);
             }
         }
         let ports = list(subset, "ports");
@@ -57,26 +55,26 @@ pub fn endpoints(endpoints: &Value, errors: &mut Vec<FieldError>) {
             if ports.len() > 1 && text(port, "name").is_empty() {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
             }
-            shaped(port, &path, "name", names::dns_label, errors);
-            port_number(port, "port", &path, errors);
+            check_format(port, &path, "name", names::dns_label, errors);
+            validate_port_number(port, "port", &path, errors);
             one_of(port, &path, "protocol", PROTOCOLS, errors);
-            application(port, &path, errors);
+            validate_app_protocol(port, &path, errors);
         }
     }
 }
 
-fn endpoint(address: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (ip, at) = (text(address, "ip"), format!("{path}.ip"));
+fn validate_address(address: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (ip, ip_path) = (text(address, "ip"), format!("{path}.ip"));
     if ip.parse::<IpAddr>().is_err() {
-        errors.push(FieldError::invalid(&at, ip, VALID_IP));
+        errors.push(FieldError::invalid(&ip_path, ip, VALID_IP));
     }
-    shaped(address, path, "hostname", names::dns_label, errors);
-    shaped(address, path, "nodeName", names::dns_subdomain, errors);
-    special(ip, &at, errors);
+    check_format(address, path, "hostname", names::dns_label, errors);
+    check_format(address, path, "nodeName", names::dns_subdomain, errors);
+    validate_routable_ip(ip, &ip_path, errors);
 }
 
-/// An EndpointSlice.
-pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates an EndpointSlice.
+pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let kind = text(slice, "addressType");
     if kind.is_empty() {
         errors.push(FieldError::required("addressType", ""));
@@ -103,15 +101,15 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
                     if !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv4() == (kind == "IPv4")) {
                         errors.push(FieldError::invalid(&path, address, format!("must be a valid {kind} address")));
                     }
-                    special(address, &path, errors);
+                    validate_routable_ip(address, &path, errors);
                 }
                 "FQDN" => {
                     let name = address.strip_suffix('.').unwrap_or(address);
-                    let wrong = names::dns_subdomain(name);
+                    let messages = names::dns_subdomain(name);
                     if address.is_empty() {
                         errors.push(FieldError::required(&path, ""));
-                    } else if !wrong.is_empty() {
-                        errors.push(FieldError::invalid(&path, name, wrong.join(",")));
+                    } else if !messages.is_empty() {
+                        errors.push(FieldError::invalid(&path, name, messages.join(",")));
                     } else if !name.contains('.') {
                         errors.push(FieldError::invalid(&path, name, "should be a domain with at least two segments separated by dots"));
                     }
@@ -119,8 +117,8 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
                 _ => {}
             }
         }
-        shaped(endpoint, &path, "nodeName", names::dns_subdomain, errors);
-        shaped(endpoint, &path, "hostname", names::dns_label, errors);
+        check_format(endpoint, &path, "nodeName", names::dns_subdomain, errors);
+        check_format(endpoint, &path, "hostname", names::dns_label, errors);
     }
     let mut ports = list(slice, "ports");
     if ports.len() > MAX_SLICE_PORTS {
@@ -130,12 +128,12 @@ pub fn slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("ports[{index}]");
-        shaped(port, &path, "name", names::dns_label, errors);
+        check_format(port, &path, "name", names::dns_label, errors);
         if !seen.insert(text(port, "name")) {
             errors.push(FieldError::duplicate(format!("{path}.name"), text(port, "name")));
         }
         one_of(port, &path, "protocol", PROTOCOLS, errors);
-        application(port, &path, errors);
+        validate_app_protocol(port, &path, errors);
     }
     if old.is_some_and(|old| old["addressType"] != slice["addressType"]) {
         errors.push(FieldError::invalid("addressType", kind, IMMUTABLE));

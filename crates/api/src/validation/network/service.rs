@@ -1,104 +1,103 @@
-//! Rules of Services.
-//!
-//! In: the object (and the stored one). Out: field errors. Never: whether an address or a node port is free (the API server looks).
+//! Validates Services. The API server checks separately that addresses and node ports are free.
 
 use crate::{
     cluster_ip, names, node_port,
     status::FieldError,
     validation::meta::{
-        fields::{int, list, one_of, present, shaped, text},
+        fields::{int, list, one_of, is_present, check_format, text},
         formats, metadata,
     },
 };
 use piecework_json::{Value, json};
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// Protocols of ports, sorted.
+/// Supported port protocols, sorted.
 pub const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
-/// What is wrong with a text that is no address.
+/// Error detail for an invalid IP address.
 pub const VALID_IP: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 /// Highest port number.
 const MAX_PORT: i64 = 65_535;
-/// Longest time for which a client stays with one Pod, in seconds: a day.
+/// Maximum session affinity timeout (one day).
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 
-/// What is wrong with the name of a Service: it becomes part of the names of variables and of DNS names (RFC 1035).
-pub fn name(name: &str) -> Vec<String> {
-    let mut wrong = vec![];
-    if name.len() > names::LABEL_BYTES {
-        wrong.push(format!("must be no more than {} characters", names::LABEL_BYTES));
+/// Validates a Service name as an RFC 1035 label, since it is used in DNS and environment variable
+/// names.
+pub fn validate_name(name: &str) -> Vec<String> {
+    let mut errors = vec![];
+    if name.len() > names::MAX_LABEL_BYTES {
+        errors.push(format!("must be no more than {} characters", names::MAX_LABEL_BYTES));
     }
-    let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if !name.starts_with(|first: char| first.is_ascii_lowercase()) || name.ends_with('-') || !name.bytes().all(inner) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if !name.starts_with(|first: char| first.is_ascii_lowercase()) || name.ends_with('-') || !name.bytes().all(is_allowed) {
         let rule = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an \
                     alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-        wrong.push(rule.to_owned());
+        errors.push(rule.to_owned());
     }
-    wrong
+    errors
 }
 
-/// A Service, in upstream's order.
-pub fn service(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a Service in upstream's order.
+pub fn validate(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &service["spec"];
     let headless = spec["clusterIP"] == cluster_ip::HEADLESS;
     let before = old.map(|old| &old["spec"]).filter(|old| old["type"] != "ExternalName" && spec["type"] != "ExternalName");
     if before.map(|before| text(before, "clusterIP")).is_some_and(|before| !before.is_empty() && before != text(spec, "clusterIP")) {
         errors.push(FieldError::invalid("spec.clusterIPs[0]", spec["clusterIPs"].clone(), "may not change once set"));
     }
-    let checked_at = old.and_then(node_port::for_checks).filter(|_| node_port::is_checked(service));
-    if checked_at.is_some() && checked_at != node_port::for_checks(service) {
+    let old_health_port = old.and_then(node_port::health_check_port).filter(|_| node_port::needs_health_check(service));
+    if old_health_port.is_some() && old_health_port != node_port::health_check_port(service) {
         errors.push(FieldError::forbidden("spec.healthCheckNodePort", "field is immutable"));
     }
     if list(spec, "ports").is_empty() && !headless && spec["type"] != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
-    if headless && node_port::possible(service) {
-        let why = format!("may not be set to 'None' for {} services", text(spec, "type"));
-        errors.push(FieldError::invalid("spec.clusterIPs[0]", cluster_ip::HEADLESS, why));
+    if headless && node_port::is_supported(service) {
+        let message = format!("may not be set to 'None' for {} services", text(spec, "type"));
+        errors.push(FieldError::invalid("spec.clusterIPs[0]", cluster_ip::HEADLESS, message));
     }
-    ports(spec, errors);
-    metadata::labels(&spec["selector"], "spec.selector", errors);
+    validate_ports(spec, errors);
+    metadata::validate_labels(&spec["selector"], "spec.selector", errors);
     one_of(spec, "spec", "sessionAffinity", &["ClientIP", "None"], errors);
-    let stay = int(&spec["sessionAffinityConfig"]["clientIP"], "timeoutSeconds");
-    if let Some(seconds) = stay.filter(|seconds| !(1..=MAX_AFFINITY_SECONDS).contains(seconds)) {
-        let why = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
-        errors.push(FieldError::invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", seconds, why));
+    let timeout = int(&spec["sessionAffinityConfig"]["clientIP"], "timeoutSeconds");
+    if let Some(seconds) = timeout.filter(|seconds| !(1..=MAX_AFFINITY_SECONDS).contains(seconds)) {
+        let message = format!("must be greater than 0 and less than {MAX_AFFINITY_SECONDS}");
+        errors.push(FieldError::invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", seconds, message));
     }
     if spec["type"] == "ExternalName" {
-        alias(spec, errors);
+        validate_external_name(spec, errors);
     } else {
-        address(spec, errors);
+        validate_cluster_ips(spec, errors);
     }
     one_of(spec, "spec", "type", &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"], errors);
-    node_ports(spec, errors);
-    repeated_ports(spec, errors);
+    validate_node_ports(spec, errors);
+    validate_unique_ports(spec, errors);
     if spec["type"] != "LoadBalancer" {
-        // The first of them with upstream's capital.
-        let given = [
+        // Upstream capitalizes the first of these paths.
+        let fields = [
             ("LoadBalancerSourceRanges", !list(spec, "loadBalancerSourceRanges").is_empty()),
-            ("allocateLoadBalancerNodePorts", present(spec, "allocateLoadBalancerNodePorts")),
-            ("loadBalancerClass", present(spec, "loadBalancerClass")),
+            ("allocateLoadBalancerNodePorts", is_present(spec, "allocateLoadBalancerNodePorts")),
+            ("loadBalancerClass", is_present(spec, "loadBalancerClass")),
         ];
         errors.extend(
-            given
+            fields
                 .into_iter()
-                .filter(|(_, given)| *given)
+                .filter(|(_, is_set)| *is_set)
                 .map(|(field, _)| FieldError::forbidden(format!("spec.{field}"), "may only be used when `type` is 'LoadBalancer'")),
         );
     } else {
         if old.is_some_and(|old| old["spec"]["type"] == "LoadBalancer" && old["spec"]["loadBalancerClass"] != spec["loadBalancerClass"]) {
             errors.push(FieldError::invalid("spec.loadBalancerClass", spec["loadBalancerClass"].clone(), "may not change once set"));
         }
-        shaped(spec, "spec", "loadBalancerClass", names::qualified_name, errors);
+        check_format(spec, "spec", "loadBalancerClass", names::qualified_name, errors);
     }
-    from_outside(service, errors);
+    validate_external_traffic(service, errors);
     one_of(spec, "spec", "internalTrafficPolicy", &["Cluster", "Local"], errors);
     one_of(spec, "spec", "trafficDistribution", &["PreferClose", "PreferSameNode", "PreferSameZone"], errors);
     for (index, range) in list(spec, "loadBalancerSourceRanges").iter().enumerate() {
         let range = range.as_str().unwrap_or_default().trim();
         if !is_cidr(range) {
-            let why = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-            errors.push(FieldError::invalid(format!("spec.LoadBalancerSourceRanges[{index}]"), range, why));
+            let message = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
+            errors.push(FieldError::invalid(format!("spec.LoadBalancerSourceRanges[{index}]"), range, message));
         }
     }
 }
@@ -109,27 +108,28 @@ fn is_cidr(text: &str) -> bool {
     prefix <= if address.is_ipv4() { 32 } else { 128 }
 }
 
-/// A Service that is only another name for a host has no address.
-fn alias(spec: &Value, errors: &mut Vec<FieldError>) {
+/// Validates an ExternalName Service, which has no cluster IP.
+fn validate_external_name(spec: &Value, errors: &mut Vec<FieldError>) {
     for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-        let older = if field == "clusterIPs" { text(spec, "clusterIP") } else { "" };
-        if !(list(spec, field).is_empty() && text(spec, field).is_empty() && older.is_empty()) {
+        let singular = if field == "clusterIPs" { text(spec, "clusterIP") } else { "" };
+        if !(list(spec, field).is_empty() && text(spec, field).is_empty() && singular.is_empty()) {
             errors.push(FieldError::forbidden(format!("spec.{field}"), "may not be set for ExternalName services"));
         }
     }
     let name = text(spec, "externalName");
     match name.strip_suffix('.').unwrap_or(name) {
         "" => errors.push(FieldError::required("spec.externalName", "")),
-        name => errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid("spec.externalName", name, why))),
+        name => errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid("spec.externalName", name, message))),
     }
 }
 
-fn node_ports(spec: &Value, errors: &mut Vec<FieldError>) {
+fn validate_node_ports(spec: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, port) in list(spec, "ports").iter().enumerate() {
         let Some(number) = node_port::number(port) else { continue };
         let path = format!("spec.ports[{index}].nodePort");
-        // Upstream lets an ExternalName have one. Nobody would have looked whether it is free when the type changes.
+        // Unlike upstream, also reject this for ExternalName. The port would skip the availability
+        // check on a later type change.
         if let kind @ ("ClusterIP" | "ExternalName") = text(spec, "type") {
             errors.push(FieldError::forbidden(&path, format!("may not be used when `type` is '{kind}'")));
         }
@@ -139,34 +139,34 @@ fn node_ports(spec: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// What only Services have that can be reached from outside of the cluster.
-fn from_outside(service: &Value, errors: &mut Vec<FieldError>) {
+/// Validates the fields that only externally accessible Services may set.
+fn validate_external_traffic(service: &Value, errors: &mut Vec<FieldError>) {
     let spec = &service["spec"];
     let policy = text(spec, "externalTrafficPolicy");
-    if node_port::possible(service) {
+    if node_port::is_supported(service) {
         one_of(spec, "spec", "externalTrafficPolicy", &["Cluster", "Local"], errors);
     } else if !policy.is_empty() {
         errors.push(FieldError::invalid("spec.externalTrafficPolicy", policy, "may only be set for externally-accessible services"));
     }
-    if let Some(port) = int(spec, "healthCheckNodePort").filter(|port| *port != 0 && !node_port::is_checked(service)) {
-        let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        errors.push(FieldError::invalid("spec.healthCheckNodePort", port, why));
+    if let Some(port) = int(spec, "healthCheckNodePort").filter(|port| *port != 0 && !node_port::needs_health_check(service)) {
+        let message = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
+        errors.push(FieldError::invalid("spec.healthCheckNodePort", port, message));
     }
 }
 
-/// What a Service's status says of a load balancer.
-pub fn status(service: &Value, errors: &mut Vec<FieldError>) {
+/// Validates a Service's load balancer status.
+pub fn validate_status(service: &Value, errors: &mut Vec<FieldError>) {
     if service["spec"]["type"] != "LoadBalancer" && !list(&service["status"]["loadBalancer"], "ingress").is_empty() {
         errors.push(FieldError::forbidden("status.loadBalancer.ingress", "may only be used when `spec.type` is 'LoadBalancer'"));
     }
 }
 
-fn address(spec: &Value, errors: &mut Vec<FieldError>) {
-    let one = text(spec, "clusterIP");
-    let all = list(spec, "clusterIPs");
-    if one.is_empty() && !all.is_empty() {
-        errors.push(FieldError::invalid("spec.clusterIPs", spec["clusterIPs"].clone(), cluster_ip::WITHOUT_SINGULAR));
-    } else if all.first().is_some_and(|first| first != one) {
+fn validate_cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
+    let ip = text(spec, "clusterIP");
+    let ips = list(spec, "clusterIPs");
+    if ip.is_empty() && !ips.is_empty() {
+        errors.push(FieldError::invalid("spec.clusterIPs", spec["clusterIPs"].clone(), cluster_ip::MISSING_CLUSTER_IP_MESSAGE));
+    } else if ips.first().is_some_and(|first| first != ip) {
         errors.push(FieldError::invalid("spec.clusterIPs", spec["clusterIPs"].clone(), "first value must match `clusterIP`"));
     }
     let mut seen = BTreeSet::new();
@@ -182,35 +182,35 @@ fn address(spec: &Value, errors: &mut Vec<FieldError>) {
         }
     }
     one_of(spec, "spec", "ipFamilyPolicy", &["PreferDualStack", "RequireDualStack", "SingleStack"], errors);
-    if all.len() > 1 {
+    if ips.len() > 1 {
         errors.push(FieldError::invalid(
             "spec.clusterIPs",
             spec["clusterIPs"].clone(),
-            "may only hold up to 1 value: piecework serves one address family",
+            "may only hold up to 1 value: piecework does not support dual-stack Services",
         ));
     }
-    if one.is_empty() || one == cluster_ip::HEADLESS {
+    if ip.is_empty() || ip == cluster_ip::HEADLESS {
         return;
     }
-    match one.parse::<IpAddr>() {
-        Err(_) => errors.push(FieldError::invalid("spec.clusterIPs[0]", one, VALID_IP)),
+    match ip.parse::<IpAddr>() {
+        Err(_) => errors.push(FieldError::invalid("spec.clusterIPs[0]", ip, VALID_IP)),
         Ok(IpAddr::V6(_)) if seen.contains(&Some("IPv4")) => {
-            errors.push(FieldError::invalid("spec.clusterIPs[0]", one, "expected an IPv4 value as indicated by `ipFamilies[0]`"));
+            errors.push(FieldError::invalid("spec.clusterIPs[0]", ip, "expected an IPv4 value as indicated by `ipFamilies[0]`"));
         }
         Ok(IpAddr::V4(address)) if cluster_ip::in_range(address) => {}
         Ok(_) => {
             let range = cluster_ip::range();
-            let why = format!(
-                "failed to allocate IP {one}: the provided IP ({one}) is not in the valid range. The range of valid IPs is {range}"
+            let message = format!(
+                "failed to allocate IP {ip}: the provided IP ({ip}) is not in the valid range. The range of valid IPs is {range}"
             );
-            errors.push(FieldError::invalid("spec.clusterIPs", json!([one]), why));
+            errors.push(FieldError::invalid("spec.clusterIPs", json!([ip]), message));
         }
     }
 }
 
-fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
+fn validate_ports(spec: &Value, errors: &mut Vec<FieldError>) {
     let ports = list(spec, "ports");
-    let mut named = BTreeSet::new();
+    let mut seen_names = BTreeSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{index}]");
         let name = text(port, "name");
@@ -219,31 +219,31 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::required(format!("{path}.name"), ""));
             }
         } else {
-            errors.extend(names::dns_label(name).into_iter().map(|why| FieldError::invalid(format!("{path}.name"), name, why)));
-            if !named.insert(name) {
+            errors.extend(names::dns_label(name).into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
+            if !seen_names.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
         }
-        port_number(port, "port", &path, errors);
+        validate_port_number(port, "port", &path, errors);
         one_of(port, &path, "protocol", PROTOCOLS, errors);
         match &port["targetPort"] {
-            Value::Number(_) => port_number(port, "targetPort", &path, errors),
+            Value::Number(_) => validate_port_number(port, "targetPort", &path, errors),
             Value::String(target) => errors.extend(
-                formats::port_name(target).into_iter().map(|why| FieldError::invalid(format!("{path}.targetPort"), target.as_str(), why)),
+                formats::port_name(target).into_iter().map(|message| FieldError::invalid(format!("{path}.targetPort"), target.as_str(), message)),
             ),
             _ => {}
         }
-        application(port, &path, errors);
+        validate_app_protocol(port, &path, errors);
     }
 }
 
-/// One number and protocol, one port.
-fn repeated_ports(spec: &Value, errors: &mut Vec<FieldError>) {
+/// Rejects ports with the same number and protocol.
+fn validate_unique_ports(spec: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, port) in list(spec, "ports").iter().enumerate() {
         if !seen.insert((text(port, "protocol"), int(port, "port"))) {
-            // The spelling of upstream's internal type, of which only these two fields are set.
-            let shown = [
+            // Upstream prints its internal type with only the protocol and port set.
+            let fields = [
                 ("Name", "\"\"".to_owned()),
                 ("Protocol", port["protocol"].to_string()),
                 ("AppProtocol", "null".to_owned()),
@@ -251,18 +251,20 @@ fn repeated_ports(spec: &Value, errors: &mut Vec<FieldError>) {
                 ("TargetPort", "0".to_owned()),
                 ("NodePort", "0".to_owned()),
             ];
-            errors.push(FieldError::duplicate(format!("spec.ports[{index}]"), "").showing(&shown));
+            errors.push(FieldError::duplicate(format!("spec.ports[{index}]"), "").with_struct_value(&fields));
         }
     }
 }
 
-pub fn application(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates a port's `appProtocol`.
+pub fn validate_app_protocol(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(name) = port["appProtocol"].as_str() {
-        errors.extend(names::qualified_name(name).into_iter().map(|why| FieldError::invalid(format!("{path}.appProtocol"), name, why)));
+        errors.extend(names::qualified_name(name).into_iter().map(|message| FieldError::invalid(format!("{path}.appProtocol"), name, message)));
     }
 }
 
-pub fn port_number(port: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that `field` is a valid port number.
+pub fn validate_port_number(port: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
     match int(port, field) {
         Some(number) if (1..=MAX_PORT).contains(&number) => {}
         other => {

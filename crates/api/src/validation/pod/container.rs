@@ -1,13 +1,11 @@
-//! Rules that all containers of a Pod share (spec/jobs.md 9.10), in upstream's order and words.
-//!
-//! In: the container, its path and the names of the Pod's volumes. Out: field errors. Never: rules across containers (`pod`).
+//! Validation shared by all container types, in upstream's order and wording (spec/jobs.md 9.10).
 
 use super::{environment, resources, security, volume};
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{among, in_range, int, list, one_of, present, shaped, text},
+        fields::{one_of_strict, in_range, int, list, one_of, is_present, check_format, text},
         formats,
     },
 };
@@ -17,36 +15,36 @@ use std::collections::BTreeSet;
 /// Highest port number.
 const MAX_PORT: i64 = 65_535;
 
-/// Every rule of the container at `path`.
-pub fn one(container: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+/// Validates the container at `path`. `volumes` holds the names it may mount.
+pub fn validate(container: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
     for field in ["name", "image"] {
         if text(container, field).is_empty() {
             errors.push(FieldError::required(format!("{path}.{field}"), ""));
         }
         if field == "name" {
-            shaped(container, path, field, names::dns_label, errors);
+            check_format(container, path, field, names::dns_label, errors);
         }
     }
     one_of(container, path, "terminationMessagePolicy", &["File", "FallbackToLogsOnError"], errors);
-    ports(container, path, errors);
-    environment::all(container, path, errors);
-    mounts(container, &format!("{path}.volumeMounts"), volumes, errors);
+    validate_ports(container, path, errors);
+    environment::validate(container, path, errors);
+    validate_mounts(container, &format!("{path}.volumeMounts"), volumes, errors);
     one_of(container, path, "imagePullPolicy", &["Always", "IfNotPresent", "Never"], errors);
-    resources::all(&container["resources"], &format!("{path}.resources"), errors);
-    security::container(&container["securityContext"], &format!("{path}.securityContext"), errors);
+    resources::validate(&container["resources"], &format!("{path}.resources"), errors);
+    security::validate_container(&container["securityContext"], &format!("{path}.securityContext"), errors);
 }
 
-fn ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, port) in list(container, "ports").iter().enumerate() {
         let path = format!("{path}.ports[{index}]");
         let name = text(port, "name");
         if !name.is_empty() {
-            let wrong = formats::port_name(name);
-            if wrong.is_empty() && !seen.insert(name) {
+            let messages = formats::port_name(name);
+            if messages.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), name));
             }
-            errors.extend(wrong.into_iter().map(|why| FieldError::invalid(format!("{path}.name"), name, why)));
+            errors.extend(messages.into_iter().map(|message| FieldError::invalid(format!("{path}.name"), name, message)));
         }
         if int(port, "containerPort").unwrap_or(0) == 0 {
             errors.push(FieldError::required(format!("{path}.containerPort"), ""));
@@ -56,7 +54,7 @@ fn ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
         if int(port, "hostPort") != Some(0) {
             in_range(port, &path, "hostPort", 1, MAX_PORT, errors);
         }
-        // Upstream takes any text here, and an address that no node has; ours have IPv4 addresses only.
+        // Upstream accepts any string here, but piecework nodes only have IPv4 addresses.
         let host_address = text(port, "hostIP");
         if !host_address.is_empty() && host_address != "::" && host_address.parse::<std::net::Ipv4Addr>().is_err() {
             errors.push(FieldError::invalid(format!("{path}.hostIP"), host_address, "must be an IPv4 address"));
@@ -65,25 +63,25 @@ fn ports(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// No two ports of these containers may take the same port of the node. `path` is the list's.
-pub fn host_ports(containers: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-    let mut taken = BTreeSet::new();
+/// Rejects duplicate host ports among `containers`. `path` is the path of the list.
+pub fn validate_host_ports(containers: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+    let mut seen = BTreeSet::new();
     for (index, container) in containers.iter().enumerate() {
-        for (at, port) in list(container, "ports").iter().enumerate() {
+        for (port_index, port) in list(container, "ports").iter().enumerate() {
             let Some(number) = int(port, "hostPort").filter(|number| *number != 0) else { continue };
-            let shown = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
-            if !taken.insert(shown.clone()) {
-                errors.push(FieldError::duplicate(format!("{path}[{index}].ports[{at}].hostPort"), shown));
+            let key = format!("{}/{}/{number}", text(port, "protocol"), text(port, "hostIP"));
+            if !seen.insert(key.clone()) {
+                errors.push(FieldError::duplicate(format!("{path}[{index}].ports[{port_index}].hostPort"), key));
             }
         }
     }
 }
 
-/// Upstream names the list, not the mount, in errors about how a volume is mounted.
-fn mounts(container: &Value, whole: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+/// Validates volume mounts. As upstream, errors about mount options omit the list index.
+fn validate_mounts(container: &Value, list_path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
     let mut paths = BTreeSet::new();
     for (index, mount) in list(container, "volumeMounts").iter().enumerate() {
-        let path = format!("{whole}[{index}]");
+        let path = format!("{list_path}[{index}]");
         let (name, target) = (text(mount, "name"), text(mount, "mountPath"));
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
@@ -97,35 +95,35 @@ fn mounts(container: &Value, whole: &str, volumes: &BTreeSet<String>, errors: &m
         if !paths.insert(target) {
             errors.push(FieldError::invalid(format!("{path}.mountPath"), target, "must be unique"));
         }
-        let (plain, expanded) = (text(mount, "subPath"), text(mount, "subPathExpr"));
-        if !plain.is_empty() {
-            errors.extend(volume::below(plain, &format!("{whole}.subPath")));
+        let (sub_path, sub_path_expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+        if !sub_path.is_empty() {
+            errors.extend(volume::validate_relative_path(sub_path, &format!("{list_path}.subPath")));
         }
-        if !expanded.is_empty() {
-            if !plain.is_empty() {
-                errors.push(FieldError::invalid(format!("{path}.subPathExpr"), expanded, "subPathExpr and subPath are mutually exclusive"));
+        if !sub_path_expr.is_empty() {
+            if !sub_path.is_empty() {
+                errors.push(FieldError::invalid(format!("{path}.subPathExpr"), sub_path_expr, "subPathExpr and subPath are mutually exclusive"));
             }
-            errors.extend(volume::below(expanded, &format!("{whole}.subPathExpr")));
+            errors.extend(volume::validate_relative_path(sub_path_expr, &format!("{list_path}.subPathExpr")));
         }
-        among(mount, whole, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], errors);
+        one_of_strict(mount, list_path, "mountPropagation", &["Bidirectional", "HostToContainer", "None"], errors);
         if mount["mountPropagation"] == "Bidirectional" && container["securityContext"]["privileged"] != true {
-            let why = "Bidirectional mount propagation is available only to privileged containers";
-            errors.push(FieldError::forbidden(format!("{whole}.mountPropagation"), why));
+            let message = "Bidirectional mount propagation is available only to privileged containers";
+            errors.push(FieldError::forbidden(format!("{list_path}.mountPropagation"), message));
         }
-        read_only_below(mount, whole, errors);
+        validate_recursive_read_only(mount, list_path, errors);
     }
 }
 
-fn read_only_below(mount: &Value, whole: &str, errors: &mut Vec<FieldError>) {
-    among(mount, whole, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], errors);
+fn validate_recursive_read_only(mount: &Value, list_path: &str, errors: &mut Vec<FieldError>) {
+    one_of_strict(mount, list_path, "recursiveReadOnly", &["Disabled", "Enabled", "IfPossible"], errors);
     if !matches!(text(mount, "recursiveReadOnly"), "Enabled" | "IfPossible") {
         return;
     }
-    let path = format!("{whole}.recursiveReadOnly");
+    let path = format!("{list_path}.recursiveReadOnly");
     if mount["readOnly"] != true {
         errors.push(FieldError::forbidden(&path, "may only be specified when readOnly is true"));
     }
-    if present(mount, "mountPropagation") && mount["mountPropagation"] != "None" {
+    if is_present(mount, "mountPropagation") && mount["mountPropagation"] != "None" {
         errors.push(FieldError::forbidden(path, "may only be specified when mountPropagation is None or not specified"));
     }
 }

@@ -1,42 +1,40 @@
-//! Rules of a Pod's names and of how it finds others' (upstream's validation of PodSpec).
-//!
-//! In: the spec and its path. Out: field errors. Never: whether a name or server exists.
+//! Validates a Pod's hostname and DNS settings.
 
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{list, present, text},
+        fields::{list, is_present, text},
         formats,
     },
 };
 use piecework_json::Value;
 use std::net::IpAddr;
 
-/// What resolvers take.
+/// Resolver limit on nameservers.
 const MAX_NAMESERVERS: usize = 3;
 const MAX_SEARCHES: usize = 32;
 const MAX_SEARCH_CHARACTERS: usize = 2048;
-/// Longest host name of the kernel.
+/// The kernel's limit on hostname length.
 const MAX_HOSTNAME_BYTES: usize = 64;
 
-/// `hostAliases`.
-pub fn aliases(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates `hostAliases`.
+pub fn validate_host_aliases(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, alias) in list(spec, "hostAliases").iter().enumerate() {
         let path = format!("{path}.hostAliases[{index}]");
-        address(&alias["ip"], &format!("{path}.ip"), errors);
-        for (at, name) in list(alias, "hostnames").iter().enumerate() {
+        validate_ip(&alias["ip"], &format!("{path}.ip"), errors);
+        for (name_index, name) in list(alias, "hostnames").iter().enumerate() {
             let name = name.as_str().unwrap_or("");
             errors.extend(
-                names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid(format!("{path}.hostnames[{at}]"), name, why)),
+                names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(format!("{path}.hostnames[{name_index}]"), name, message)),
             );
         }
     }
 }
 
-/// `hostnameOverride`.
-pub fn hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if !present(spec, "hostnameOverride") {
+/// Validates `hostnameOverride`.
+pub fn validate_hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    if !is_present(spec, "hostnameOverride") {
         return;
     }
     let (name, path) = (text(spec, "hostnameOverride"), format!("{path}.hostnameOverride"));
@@ -48,52 +46,52 @@ pub fn hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>)
     if name.len() > MAX_HOSTNAME_BYTES {
         errors.push(FieldError::too_long(&path, MAX_HOSTNAME_BYTES));
     }
-    errors.extend(names::dns_subdomain(name).into_iter().map(|why| FieldError::invalid(&path, name, why)));
+    errors.extend(names::dns_subdomain(name).into_iter().map(|message| FieldError::invalid(&path, name, message)));
 }
 
-/// `dnsConfig`, which `dnsPolicy: None` needs.
-pub fn resolvers(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (config, at) = (&spec["dnsConfig"], format!("{path}.dnsConfig"));
+/// Validates `dnsConfig`, which is required with `dnsPolicy: None`.
+pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let (config, config_path) = (&spec["dnsConfig"], format!("{path}.dnsConfig"));
     let servers = list(config, "nameservers");
-    if spec["dnsPolicy"] == "None" && !present(spec, "dnsConfig") {
-        errors.push(FieldError::required(at, "must provide `dnsConfig` when `dnsPolicy` is None"));
+    if spec["dnsPolicy"] == "None" && !is_present(spec, "dnsConfig") {
+        errors.push(FieldError::required(config_path, "must provide `dnsConfig` when `dnsPolicy` is None"));
         return;
     }
     if spec["dnsPolicy"] == "None" && servers.is_empty() {
-        let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-        errors.push(FieldError::required(format!("{at}.nameservers"), why));
+        let message = "must provide at least one DNS nameserver when `dnsPolicy` is None";
+        errors.push(FieldError::required(format!("{config_path}.nameservers"), message));
         return;
     }
     if servers.len() > MAX_NAMESERVERS {
-        let why = format!("must not have more than {MAX_NAMESERVERS} nameservers");
-        errors.push(FieldError::invalid(format!("{at}.nameservers"), config["nameservers"].clone(), why));
+        let message = format!("must not have more than {MAX_NAMESERVERS} nameservers");
+        errors.push(FieldError::invalid(format!("{config_path}.nameservers"), config["nameservers"].clone(), message));
     }
     for (index, server) in servers.iter().enumerate() {
-        address(server, &format!("{at}.nameservers[{index}]"), errors);
+        validate_ip(server, &format!("{config_path}.nameservers[{index}]"), errors);
     }
     let searches: Vec<&str> = list(config, "searches").iter().filter_map(Value::as_str).collect();
     if searches.len() > MAX_SEARCHES {
-        let why = format!("must not have more than {MAX_SEARCHES} search paths");
-        errors.push(FieldError::invalid(format!("{at}.searches"), config["searches"].clone(), why));
+        let message = format!("must not have more than {MAX_SEARCHES} search paths");
+        errors.push(FieldError::invalid(format!("{config_path}.searches"), config["searches"].clone(), message));
     }
     if searches.join(" ").len() > MAX_SEARCH_CHARACTERS {
-        let why = format!("must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the search list");
-        errors.push(FieldError::invalid(format!("{at}.searches"), config["searches"].clone(), why));
+        let message = format!("must not have more than {MAX_SEARCH_CHARACTERS} characters (including spaces) in the search list");
+        errors.push(FieldError::invalid(format!("{config_path}.searches"), config["searches"].clone(), message));
     }
-    // "." stands for no search at all.
+    // "." means no search domain.
     for (index, domain) in searches.iter().enumerate().filter(|(_, domain)| **domain != ".") {
         let domain = domain.strip_suffix('.').unwrap_or(domain);
-        let path = format!("{at}.searches[{index}]");
-        errors.extend(formats::search_domain(domain).into_iter().map(|why| FieldError::invalid(&path, domain, why)));
+        let path = format!("{config_path}.searches[{index}]");
+        errors.extend(formats::search_domain(domain).into_iter().map(|message| FieldError::invalid(&path, domain, message)));
     }
     for (index, option) in list(config, "options").iter().enumerate() {
         if text(option, "name").is_empty() {
-            errors.push(FieldError::required(format!("{at}.options[{index}]"), "must not be empty"));
+            errors.push(FieldError::required(format!("{config_path}.options[{index}]"), "must not be empty"));
         }
     }
 }
 
-pub(super) fn address(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn validate_ip(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let text = value.as_str().unwrap_or("");
     if text.parse::<IpAddr>().is_err() {
         errors.push(FieldError::invalid(path, text, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"));
@@ -107,7 +105,7 @@ mod tests {
 
     #[test]
     fn names_and_resolvers() {
-        let many = |count: usize| (0..count).map(|number| format!("192.0.2.{number}")).collect::<Vec<_>>();
+        let servers = |count: usize| (0..count).map(|number| format!("192.0.2.{number}")).collect::<Vec<_>>();
         let domains = |count: usize, domain: &str| vec![domain.to_owned(); count];
         let rows = [
             (json!({}), vec![]),
@@ -117,7 +115,7 @@ mod tests {
             ),
             (json!({"dnsPolicy": "None"}), vec!["s.dnsConfig: Required value: must provide `dnsConfig`"]),
             (json!({"dnsPolicy": "None", "dnsConfig": {}}), vec!["s.dnsConfig.nameservers: Required value: must provide at least one"]),
-            (json!({"dnsConfig": {"nameservers": many(4)}}), vec!["s.dnsConfig.nameservers: Invalid value"]),
+            (json!({"dnsConfig": {"nameservers": servers(4)}}), vec!["s.dnsConfig.nameservers: Invalid value"]),
             (json!({"dnsConfig": {"nameservers": ["x"]}}), vec!["s.dnsConfig.nameservers[0]: Invalid value: \"x\": must be a valid IP"]),
             (json!({"dnsConfig": {"searches": domains(33, "a")}}), vec!["s.dnsConfig.searches: Invalid value"]),
             (json!({"dnsConfig": {"searches": domains(10, &"a.".repeat(120))}}), vec!["s.dnsConfig.searches: Invalid value"]),
@@ -141,12 +139,12 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let mut errors = vec![];
-            resolvers(&spec, "s", &mut errors);
-            hostname_override(&spec, "s", &mut errors);
-            aliases(&spec, "s", &mut errors);
-            let found: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect();
-            let fits = found.len() == expected.len() && found.iter().zip(&expected).all(|(found, expected)| found.starts_with(expected));
-            assert!(fits, "{spec}: {found:#?}");
+            validate_dns_config(&spec, "s", &mut errors);
+            validate_hostname_override(&spec, "s", &mut errors);
+            validate_host_aliases(&spec, "s", &mut errors);
+            let actual: Vec<String> = errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect();
+            let matches = actual.len() == expected.len() && actual.iter().zip(&expected).all(|(actual, expected)| actual.starts_with(expected));
+            assert!(matches, "{spec}: {actual:#?}");
         }
     }
 }

@@ -1,7 +1,4 @@
-//! Containers that are added to a Pod that runs, to look into it (`kubectl debug`; API reference, EphemeralContainer).
-//!
-//! In: the Pod's spec, and the one before. Out: field errors, in upstream's order and words. Never: what is refused at a Pod's creation
-//! (`pod`).
+//! Validates ephemeral containers, as added by `kubectl debug`, in upstream's order and wording.
 
 use super::container;
 use crate::{
@@ -11,7 +8,7 @@ use crate::{
 use piecework_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Fields for what a Pod's work depends on, which such a container is not for.
+/// Fields that ephemeral containers may not set.
 const NOT_ALLOWED: [&str; 9] = [
     "ports",
     "livenessProbe",
@@ -24,14 +21,14 @@ const NOT_ALLOWED: [&str; 9] = [
     "restartPolicyRules",
 ];
 
-/// `path`: of the list.
-pub fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+/// Validates `ephemeralContainers`. `path` is the path of the list.
+pub fn validate(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
     let others = ["containers", "initContainers"].into_iter().flat_map(|field| list(spec, field));
     let mut names: BTreeSet<&str> = others.map(|item| text(item, "name")).collect();
     let targets = names.clone();
     for (index, item) in list(spec, "ephemeralContainers").iter().enumerate() {
         let path = format!("{path}[{index}]");
-        container::one(item, &path, volumes, errors);
+        container::validate(item, &path, volumes, errors);
         let name = text(item, "name");
         if !names.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), name));
@@ -40,36 +37,36 @@ pub fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: 
         if !target.is_empty() && !targets.contains(target) {
             errors.push(FieldError::not_found(format!("{path}.targetContainerName"), target));
         }
-        let set = |value: &Value| match value {
+        let is_set = |value: &Value| match value {
             Value::Null => false,
             Value::Array(list) => !list.is_empty(),
             Value::Object(map) => !map.is_empty(),
             _ => true,
         };
-        let why = "cannot be set for an Ephemeral Container";
-        for field in NOT_ALLOWED.into_iter().filter(|field| set(&item[*field])) {
-            errors.push(FieldError::forbidden(format!("{path}.{field}"), why));
+        let message = "cannot be set for an Ephemeral Container";
+        for field in NOT_ALLOWED.into_iter().filter(|field| is_set(&item[*field])) {
+            errors.push(FieldError::forbidden(format!("{path}.{field}"), message));
         }
-        for (at, mount) in list(item, "volumeMounts").iter().enumerate() {
+        for (mount_index, mount) in list(item, "volumeMounts").iter().enumerate() {
             for field in ["subPath", "subPathExpr"].into_iter().filter(|field| !text(mount, field).is_empty()) {
-                errors.push(FieldError::forbidden(format!("{path}.volumeMounts[{at}].{field}"), why));
+                errors.push(FieldError::forbidden(format!("{path}.volumeMounts[{mount_index}].{field}"), message));
             }
         }
     }
 }
 
-/// They are only ever added.
-pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+/// Rejects changing or removing an existing ephemeral container.
+pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let path = "spec.ephemeralContainers";
-    let now: BTreeMap<&str, &Value> = list(new, "ephemeralContainers").iter().rev().map(|after| (text(after, "name"), after)).collect();
+    let by_name: BTreeMap<&str, &Value> = list(new, "ephemeralContainers").iter().rev().map(|after| (text(after, "name"), after)).collect();
     for before in list(old, "ephemeralContainers") {
         let name = text(before, "name");
-        let why = match now.get(name).copied() {
+        let message = match by_name.get(name).copied() {
             None => format!("existing ephemeral containers {name:?} may not be removed\n"),
             Some(after) if after != before => format!("existing ephemeral containers {name:?} may not be changed\n"),
             Some(_) => continue,
         };
-        errors.push(FieldError::forbidden(path, why));
+        errors.push(FieldError::forbidden(path, message));
     }
 }
 
@@ -79,18 +76,18 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn what_may_be_added_to_a_running_pod() {
-        let known = json!({"name": "known", "image": "i"});
+    fn validates_added_containers() {
+        let existing = json!({"name": "known", "image": "i"});
         // (the list, errors)
         let rows = [
-            (json!([known, {"name": "e", "image": "i", "tty": true, "targetContainerName": "main", "resources": {}}]), vec![]),
+            (json!([existing, {"name": "e", "image": "i", "tty": true, "targetContainerName": "main", "resources": {}}]), vec![]),
             (json!([]), vec!["spec.ephemeralContainers: Forbidden: existing ephemeral containers \"known\" may not be removed\n"]),
             (
                 json!([{"name": "known", "image": "other"}]),
                 vec!["spec.ephemeralContainers: Forbidden: existing ephemeral containers \"known\" may not be changed\n"],
             ),
             (
-                json!([known, {"name": "main", "image": "i", "targetContainerName": "none", "livenessProbe": {"exec": {}}}]),
+                json!([existing, {"name": "main", "image": "i", "targetContainerName": "none", "livenessProbe": {"exec": {}}}]),
                 vec![
                     "spec.ephemeralContainers[1].name: Duplicate value: \"main\"",
                     "spec.ephemeralContainers[1].targetContainerName: Not found: \"none\"",
@@ -98,13 +95,13 @@ mod tests {
                 ],
             ),
         ];
-        for (wanted, expected) in rows {
+        for (containers, expected) in rows {
             let spec = |list: &Value| json!({"containers": [{"name": "main", "image": "i"}], "ephemeralContainers": list});
-            let (new, old) = (spec(&wanted), spec(&json!([known])));
+            let (new, old) = (spec(&containers), spec(&json!([existing])));
             let mut errors = vec![];
-            containers(&new, "spec.ephemeralContainers", &BTreeSet::new(), &mut errors);
-            update(&new, &old, &mut errors);
-            assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), expected, "{wanted}");
+            validate(&new, "spec.ephemeralContainers", &BTreeSet::new(), &mut errors);
+            validate_update(&new, &old, &mut errors);
+            assert_eq!(errors.iter().map(ToString::to_string).collect::<Vec<_>>(), expected, "{containers}");
         }
     }
 }

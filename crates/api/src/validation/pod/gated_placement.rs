@@ -1,26 +1,27 @@
-//! Where a Pod may run can be narrowed while it has scheduling gates (KEP-3838): so a queue such as Kueue places it.
+//! Validates placement changes to a Pod with scheduling gates (KEP-3838).
 //!
-//! In: the new and the stored spec of a Pod with gates. Out: field errors. Never: lets a Pod onto a node that it could not have had before.
+//! A queue such as Kueue may narrow the set of eligible nodes but never widen it.
 
 use crate::{status::FieldError, validation::meta::fields::list};
 use piecework_json::Value;
 
 const TERMS: &str = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
-/// What is only preferred may change freely.
-pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+/// Checks that the node selector and required node affinity only get narrower. Preferences may
+/// change freely.
+pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     if !old["nodeSelector"].as_object().into_iter().flatten().all(|(key, value)| new["nodeSelector"][key.as_str()] == *value) {
-        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-        errors.push(FieldError::invalid("spec.nodeSelector", new["nodeSelector"].clone(), why));
+        let message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(FieldError::invalid("spec.nodeSelector", new["nodeSelector"].clone(), message));
     }
     let (after, before) = (terms(new), terms(old));
     if before.is_empty() {
         return;
     }
-    // One term that holds is enough, so one more would widen the choice.
+    // Terms are ORed, so adding one would widen the selection.
     if after.len() != before.len() {
-        let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        return errors.push(FieldError::invalid(TERMS, Value::from(after.to_vec()), why));
+        let message = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        return errors.push(FieldError::invalid(TERMS, Value::from(after.to_vec()), message));
     }
     for (index, (after, _)) in after.iter().zip(before).enumerate().filter(|(_, (after, before))| !narrows(after, before)) {
         errors.push(FieldError::invalid(
@@ -35,7 +36,8 @@ fn terms(spec: &Value) -> &[Value] {
     list(&spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"], "nodeSelectorTerms")
 }
 
-/// A term without requirements matches no node, so it gets none.
+/// Returns true if `after` only appends requirements. An empty term matches no node, so it must
+/// stay empty.
 fn narrows(after: &Value, before: &Value) -> bool {
     let parts = ["matchExpressions", "matchFields"];
     let is_empty = |term: &Value| parts.iter().all(|part| list(term, part).is_empty());
@@ -46,13 +48,13 @@ fn narrows(after: &Value, before: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::validation::{
-        fixtures::{assert_errors, pod, texts, with},
-        rules,
+        fixtures::{assert_errors, pod, error_strings, with},
+        check_api_rules,
     };
     use piecework_json::json;
 
     #[test]
-    fn a_pod_with_gates_is_only_narrowed() {
+    fn gated_pod_placement_can_only_narrow() {
         let has = |key: &str| json!({"key": key, "operator": "Exists"});
         let required = |terms: Value| {
             let required = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
@@ -61,7 +63,7 @@ mod tests {
         let one = |requirements: Value| required(json!([{"matchExpressions": requirements}]));
         let selector = |labels: Value| ("/spec/nodeSelector", labels);
         let first = format!("{TERMS}[0]: Invalid");
-        // (before, after, what is refused)
+        // (before, after, expected error)
         let rows = [
             (selector(json!({"a": "1"})), selector(json!({"a": "1", "b": "2"})), None),
             (selector(json!({"a": "1"})), selector(json!({"a": "2"})), Some("spec.nodeSelector: Invalid")),
@@ -74,14 +76,14 @@ mod tests {
             (selector(json!({})), ("/spec/affinity", json!({"podAffinity": {}})), Some("spec: Forbidden")),
         ];
         let kind = crate::kinds::by_kind("v1", "Pod").expect("Pods are served");
-        for (before, after, refused) in rows {
-            let what = format!("{} -> {}", before.1, after.1);
+        for (before, after, expected) in rows {
+            let case = format!("{} -> {}", before.1, after.1);
             let ungated = with(pod(), &[before]);
             let old = with(ungated.clone(), &[("/spec/schedulingGates", json!([{"name": "queue"}]))]);
-            // The gate goes in the same write.
+            // The same update removes the gate.
             let new = with(ungated.clone(), &[after]);
-            assert_errors(texts(rules(kind, &new, Some(&old))), refused.as_slice(), &what);
-            assert_errors(texts(rules(kind, &new, Some(&ungated))), &["spec: Forbidden"], &what);
+            assert_errors(error_strings(check_api_rules(kind, &new, Some(&old))), expected.as_slice(), &case);
+            assert_errors(error_strings(check_api_rules(kind, &new, Some(&ungated))), &["spec: Forbidden"], &case);
         }
     }
 }

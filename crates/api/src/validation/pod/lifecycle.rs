@@ -1,26 +1,23 @@
-//! Rules of probes, lifecycle hooks, and restart policies of one container (API reference; spec/jobs.md 9.3, 9.10).
-//!
-//! In: the container, its path, what of its Pod the rules depend on. Out: field errors. Never: which handlers this version runs
-//! (`supported`).
+//! Validates a container's probes, lifecycle hooks and restart policy (spec/jobs.md 9.3, 9.10).
 
 use crate::{
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     status::FieldError,
     validation::meta::{
-        fields::{int, list, non_negative, one_of, present, text},
+        fields::{int, list, non_negative, one_of, is_present, text},
         formats,
     },
 };
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-/// Most restart rules of one container (KEP-5307).
+/// Maximum number of restart rules per container (KEP-5307).
 const MAX_RESTART_RULES: usize = 20;
-/// Most exit codes of one restart rule.
+/// Maximum number of exit codes per restart rule.
 const MAX_EXIT_CODES: usize = 255;
 /// Highest port number.
 const MAX_PORT: i64 = 65_535;
-/// Signals of Linux that `lifecycle.stopSignal` may name, beside the real-time ones.
+/// Standard Linux signals allowed in `lifecycle.stopSignal`.
 const SIGNALS: &[&str] = &[
     "SIGABRT",
     "SIGALRM",
@@ -57,49 +54,49 @@ const SIGNALS: &[&str] = &[
     "SIGXCPU",
     "SIGXFSZ",
 ];
-/// Real-time signals: each with what follows it, and how far that goes.
+/// Real-time signals as `(base name, sign, maximum offset)`.
 const REAL_TIME: [(&str, char, u32); 2] = [("SIGRTMIN", '+', 15), ("SIGRTMAX", '-', 14)];
 
-/// Hooks and probes of the container at `path` in the Pod's `spec`; only app containers and sidecars have any.
-pub fn all(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates the hooks and probes of an app container or sidecar.
+pub fn validate(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let lifecycle = &container["lifecycle"];
     for hook in ["postStart", "preStop"] {
-        if present(lifecycle, hook) {
-            handler(spec, &lifecycle[hook], &["exec", "httpGet", "tcpSocket", "sleep"], &format!("{path}.lifecycle.{hook}"), errors);
+        if is_present(lifecycle, hook) {
+            validate_handler(spec, &lifecycle[hook], &["exec", "httpGet", "tcpSocket", "sleep"], &format!("{path}.lifecycle.{hook}"), errors);
         }
     }
-    stop_signal(spec, lifecycle, &format!("{path}.lifecycle.stopSignal"), errors);
+    validate_stop_signal(spec, lifecycle, &format!("{path}.lifecycle.stopSignal"), errors);
     for field in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if present(container, field) {
-            probe(spec, &container[field], field, &format!("{path}.{field}"), errors);
+        if is_present(container, field) {
+            validate_probe(spec, &container[field], field, &format!("{path}.{field}"), errors);
         }
     }
 }
 
-fn probe(spec: &Value, probe: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    handler(spec, probe, &["exec", "httpGet", "tcpSocket", "grpc"], path, errors);
+fn validate_probe(spec: &Value, probe: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
+    validate_handler(spec, probe, &["exec", "httpGet", "tcpSocket", "grpc"], path, errors);
     for number in ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"] {
         non_negative(probe, path, number, errors);
     }
     let grace = int(probe, "terminationGracePeriodSeconds");
-    let at = format!("{path}.terminationGracePeriodSeconds");
+    let grace_path = format!("{path}.terminationGracePeriodSeconds");
     if let Some(seconds) = grace.filter(|seconds| *seconds <= 0) {
-        errors.push(FieldError::invalid(&at, seconds, "must be greater than 0"));
+        errors.push(FieldError::invalid(&grace_path, seconds, "must be greater than 0"));
     }
     if field == "readinessProbe" {
-        errors.extend(grace.map(|seconds| FieldError::invalid(at, seconds, "must not be set for readinessProbes")));
+        errors.extend(grace.map(|seconds| FieldError::invalid(grace_path, seconds, "must not be set for readinessProbes")));
     } else if let Some(threshold) = int(probe, "successThreshold").filter(|threshold| *threshold != 1) {
         errors.push(FieldError::invalid(format!("{path}.successThreshold"), threshold, "must be 1"));
     }
 }
 
-/// Exactly one of the kinds that are possible here; the first one given counts.
-fn handler(spec: &Value, handler: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldError>) {
-    let given: Vec<&&str> = kinds.iter().filter(|kind| present(handler, kind)).collect();
-    if given.is_empty() {
+/// Checks that exactly one of `kinds` is set, and validates the first that is.
+fn validate_handler(spec: &Value, handler: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+    let specified: Vec<&&str> = kinds.iter().filter(|kind| is_present(handler, kind)).collect();
+    if specified.is_empty() {
         errors.push(FieldError::required(path, "must specify a handler type"));
     }
-    for (count, kind) in given.into_iter().enumerate() {
+    for (count, kind) in specified.into_iter().enumerate() {
         let action = &handler[*kind];
         let path = format!("{path}.{kind}");
         if count > 0 {
@@ -108,40 +105,40 @@ fn handler(spec: &Value, handler: &Value, kinds: &[&str], path: &str, errors: &m
         }
         match *kind {
             "exec" if list(action, "command").is_empty() => errors.push(FieldError::required(format!("{path}.command"), "")),
-            "httpGet" => http_get(action, &path, errors),
-            "tcpSocket" | "grpc" => port(&action["port"], &format!("{path}.port"), errors),
-            "sleep" => sleep(spec, action, &path, errors),
+            "httpGet" => validate_http_get(action, &path, errors),
+            "tcpSocket" | "grpc" => validate_port(&action["port"], &format!("{path}.port"), errors),
+            "sleep" => validate_sleep(spec, action, &path, errors),
             _ => {}
         }
     }
 }
 
-fn http_get(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_http_get(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if text(action, "path").is_empty() {
         errors.push(FieldError::required(format!("{path}.path"), ""));
     }
-    port(&action["port"], &format!("{path}.port"), errors);
+    validate_port(&action["port"], &format!("{path}.port"), errors);
     one_of(action, path, "scheme", &["HTTP", "HTTPS"], errors);
     for header in list(action, "httpHeaders") {
         let name = text(header, "name");
-        errors.extend(formats::header_name(name).into_iter().map(|why| FieldError::invalid(format!("{path}.httpHeaders"), name, why)));
+        errors.extend(formats::header_name(name).into_iter().map(|message| FieldError::invalid(format!("{path}.httpHeaders"), name, message)));
     }
 }
 
-fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match port {
         Value::String(name) => {
-            errors.extend(formats::port_name(name).into_iter().map(|why| FieldError::invalid(path, name.as_str(), why)));
+            errors.extend(formats::port_name(name).into_iter().map(|message| FieldError::invalid(path, name.as_str(), message)));
         }
         Value::Number(number) if number.as_i64().is_some_and(|number| (1..=MAX_PORT).contains(&number)) => {}
         other => {
-            let shown = if other.is_null() { Value::from(0) } else { other.clone() };
-            errors.push(FieldError::invalid(path, shown, format!("must be between 1 and {MAX_PORT}, inclusive")));
+            let value = if other.is_null() { Value::from(0) } else { other.clone() };
+            errors.push(FieldError::invalid(path, value, format!("must be between 1 and {MAX_PORT}, inclusive")));
         }
     }
 }
 
-fn sleep(spec: &Value, action: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_sleep(spec: &Value, action: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let grace = int(spec, "terminationGracePeriodSeconds").unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS);
     let seconds = int(action, "seconds").unwrap_or(0);
     if !(0..=grace).contains(&seconds) {
@@ -150,30 +147,30 @@ fn sleep(spec: &Value, action: &Value, path: &str, errors: &mut Vec<FieldError>)
     }
 }
 
-fn stop_signal(spec: &Value, lifecycle: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_stop_signal(spec: &Value, lifecycle: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let signal = text(lifecycle, "stopSignal");
     if signal.is_empty() {
         return;
     }
-    let known = signals();
+    let allowed = signals();
     if text(&spec["os"], "name").is_empty() {
         errors.push(FieldError::forbidden(path, "may not be set for containers with empty `spec.os.name`"));
-    } else if !known.contains(signal) {
-        let known: Vec<&str> = known.iter().map(String::as_str).collect();
-        errors.push(FieldError::not_supported(path, signal, &known));
+    } else if !allowed.contains(signal) {
+        let allowed: Vec<&str> = allowed.iter().map(String::as_str).collect();
+        errors.push(FieldError::not_supported(path, signal, &allowed));
     }
 }
 
-/// Every signal, sorted.
+/// Returns all allowed signal names, sorted.
 fn signals() -> BTreeSet<String> {
-    let real_time = REAL_TIME.iter().flat_map(|(name, sign, most)| {
-        std::iter::once((*name).to_owned()).chain((1..=*most).map(move |offset| format!("{name}{sign}{offset}")))
+    let real_time = REAL_TIME.iter().flat_map(|(name, sign, max_offset)| {
+        std::iter::once((*name).to_owned()).chain((1..=*max_offset).map(move |offset| format!("{name}{sign}{offset}")))
     });
     SIGNALS.iter().map(|name| (*name).to_owned()).chain(real_time).collect()
 }
 
-/// When the container at `path` is run again, whatever the Pod says.
-pub fn restarts(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates the container's own restart policy and rules.
+pub fn validate_restart_policy(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let rules = list(container, "restartPolicyRules");
     if text(container, "restartPolicy").is_empty() && !rules.is_empty() {
         errors.push(FieldError::required(format!("{path}.restartPolicy"), "must specify restartPolicy when restart rules are used"));
@@ -185,21 +182,21 @@ pub fn restarts(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        exactly(rule, "action", &["Restart", "RestartAllContainers"], &path, errors);
+        require_one_of(rule, "action", &["Restart", "RestartAllContainers"], &path, errors);
         let (codes, path) = (&rule["exitCodes"], format!("{path}.exitCodes"));
         if codes.is_null() {
             errors.push(FieldError::required(path, "must be specified"));
             continue;
         }
-        exactly(codes, "operator", &["In", "NotIn"], &path, errors);
+        require_one_of(codes, "operator", &["In", "NotIn"], &path, errors);
         if list(codes, "values").len() > MAX_EXIT_CODES {
             errors.push(FieldError::too_many(format!("{path}.values"), list(codes, "values").len(), MAX_EXIT_CODES));
         }
     }
 }
 
-/// One of the list; nothing is none of it.
-fn exactly(object: &Value, field: &str, allowed: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+/// Requires the field to be set to one of `allowed`.
+fn require_one_of(object: &Value, field: &str, allowed: &[&str], path: &str, errors: &mut Vec<FieldError>) {
     if !allowed.contains(&text(object, field)) {
         errors.push(FieldError::not_supported(format!("{path}.{field}"), text(object, field), allowed));
     }
@@ -211,11 +208,11 @@ mod tests {
 
     use super::*;
 
-    fn found(container: Value) -> Vec<String> {
+    fn messages(container: Value) -> Vec<String> {
         let mut errors = vec![];
         let spec = json!({"terminationGracePeriodSeconds": 10, "os": {"name": "linux"}});
-        all(&spec, &container, "c", &mut errors);
-        restarts(&container, "c", &mut errors);
+        validate(&spec, &container, "c", &mut errors);
+        validate_restart_policy(&container, "c", &mut errors);
         errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect()
     }
 
@@ -280,17 +277,17 @@ mod tests {
                 ],
             ),
         ];
-        for (container, wanted) in rows {
-            let found = found(container.clone());
-            let fits = found.len() == wanted.len() && found.iter().zip(&wanted).all(|(found, wanted)| found.starts_with(wanted));
-            assert!(fits, "{container}\nfound {found:#?}\nwanted {wanted:#?}");
+        for (container, expected) in rows {
+            let actual = messages(container.clone());
+            let matches = actual.len() == expected.len() && actual.iter().zip(&expected).all(|(actual, expected)| actual.starts_with(expected));
+            assert!(matches, "{container}\nfound {actual:#?}\nexpected {expected:#?}");
         }
     }
 
     #[test]
     fn a_stop_signal_needs_an_operating_system() {
         let mut errors = vec![];
-        all(&json!({}), &json!({"lifecycle": {"stopSignal": "SIGINT"}}), "c", &mut errors);
+        validate(&json!({}), &json!({"lifecycle": {"stopSignal": "SIGINT"}}), "c", &mut errors);
         assert!(errors[0].body().starts_with("Forbidden"), "{errors:?}");
     }
 }

@@ -1,6 +1,4 @@
-//! Rules of a Pod's or a template's spec (spec/jobs.md 9.10), in upstream's order and words.
-//!
-//! In: the spec and its path. Out: field errors. Never: rules of what may change (`update`) or of what this version runs (`supported`).
+//! Validates Pods and Pod templates, in upstream's order and wording (spec/jobs.md 9.10).
 
 pub mod annotations;
 mod container;
@@ -21,7 +19,7 @@ use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{in_range, int, list, one_of, present, shaped, text},
+        fields::{in_range, int, list, one_of, is_present, check_format, text},
         metadata,
     },
 };
@@ -30,21 +28,22 @@ use std::collections::BTreeSet;
 
 /// Validates a new or updated Pod.
 pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    create(new, old, errors);
+    validate_object(new, old, errors);
     if let Some(old) = old {
-        update::update(new, old, errors);
+        update::validate(new, old, errors);
     }
 }
 
-/// A bare Pod, and what only a new one must fulfil.
-fn create(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a Pod's annotations and spec, and the create-only rules if `old` is `None`.
+fn validate_object(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let before = old.map_or(&Value::Null, |old| &old["metadata"]["annotations"]);
-    annotations::rules(&pod["metadata"]["annotations"], before, &pod["spec"], "metadata.annotations", errors);
-    // What was let in stays (`validation::rules`), and every Pod of a Job comes here once more to lose its finalizer.
+    annotations::validate(&pod["metadata"]["annotations"], before, &pod["spec"], "metadata.annotations", errors);
+    // Errors in an unchanged spec are ignored anyway, and every Job Pod takes this path when its
+    // finalizer is removed.
     if old.is_some_and(|old| old["spec"] == pod["spec"]) {
         return;
     }
-    spec(&pod["spec"], "spec", errors);
+    validate_spec(&pod["spec"], "spec", errors);
     for field in ["containers", "initContainers"] {
         for (index, item) in list(&pod["spec"], field).iter().enumerate() {
             let image = text(item, "image");
@@ -60,125 +59,126 @@ fn create(pod: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     if !list(&pod["spec"], "ephemeralContainers").is_empty() {
         errors.push(FieldError::forbidden("spec.ephemeralContainers", "cannot be set on create"));
     }
-    placed_and_gated(&pod["spec"], "spec", errors);
-    volume::names_of_own_claims(pod, errors);
+    validate_gated_node_name(&pod["spec"], "spec", errors);
+    volume::validate_ephemeral_claim_names(pod, errors);
 }
 
-/// Of a template too (spec/jobs.md 2.5): upstream lets it in, and then refuses every Pod that is made of it.
-fn placed_and_gated(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Rejects `nodeName` together with scheduling gates. Upstream accepts such a template but then
+/// rejects all its Pods, so templates are checked too (spec/jobs.md 2.5).
+fn validate_gated_node_name(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if !text(spec, "nodeName").is_empty() && !list(spec, "schedulingGates").is_empty() {
         errors.push(FieldError::forbidden(format!("{path}.nodeName"), "cannot be set until all schedulingGates have been cleared"));
     }
 }
 
-/// A template of Pods at `path`. Upstream leaves `metadata` out of the paths of its labels and annotations.
-pub fn template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates a Pod template. As upstream, label and annotation error paths omit `metadata`.
+pub fn validate_template(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let metadata = &template["metadata"];
-    metadata::labels_and_annotations(metadata, path, errors);
-    annotations::rules(&metadata["annotations"], &Value::Null, &template["spec"], &format!("{path}.annotations"), errors);
-    spec(&template["spec"], &format!("{path}.spec"), errors);
+    metadata::validate_labels_and_annotations(metadata, path, errors);
+    annotations::validate(&metadata["annotations"], &Value::Null, &template["spec"], &format!("{path}.annotations"), errors);
+    validate_spec(&template["spec"], &format!("{path}.spec"), errors);
     if !list(&template["spec"], "ephemeralContainers").is_empty() {
         errors.push(FieldError::forbidden(format!("{path}.spec.ephemeralContainers"), "ephemeral containers not allowed in pod template"));
     }
-    placed_and_gated(&template["spec"], &format!("{path}.spec"), errors);
+    validate_gated_node_name(&template["spec"], &format!("{path}.spec"), errors);
 }
 
-/// Every rule of the spec at `path`.
-pub fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let volumes = volume::all(spec, path, errors);
-    containers(spec, &format!("{path}.containers"), &volumes, errors);
-    init_containers(spec, &format!("{path}.initContainers"), &volumes, errors);
-    ephemeral::containers(spec, &format!("{path}.ephemeralContainers"), &volumes, errors);
+/// Validates the Pod spec at `path`.
+pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let volumes = volume::validate(spec, path, errors);
+    validate_containers(spec, &format!("{path}.containers"), &volumes, errors);
+    validate_init_containers(spec, &format!("{path}.initContainers"), &volumes, errors);
+    ephemeral::validate(spec, &format!("{path}.ephemeralContainers"), &volumes, errors);
     environment::validate_file_references(spec, path, errors);
-    resources::of_pod(spec, path, errors);
-    ports_of_the_node(spec, path, errors);
+    resources::validate_pod_level(spec, path, errors);
+    validate_host_network_ports(spec, path, errors);
     one_of(spec, path, "restartPolicy", &["Always", "OnFailure", "Never"], errors);
     one_of(spec, path, "dnsPolicy", &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], errors);
-    metadata::labels(&spec["nodeSelector"], &format!("{path}.nodeSelector"), errors);
-    security::pod(spec, path, errors);
-    placement::affinity(spec, path, errors);
-    dns::resolvers(spec, path, errors);
+    metadata::validate_labels(&spec["nodeSelector"], &format!("{path}.nodeSelector"), errors);
+    security::validate_pod(spec, path, errors);
+    placement::validate_affinity(spec, path, errors);
+    dns::validate_dns_config(spec, path, errors);
     for (index, gate) in list(spec, "readinessGates").iter().enumerate() {
         let (kind, path) = (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
-        errors.extend(names::qualified_name(kind).into_iter().map(|why| FieldError::invalid(&path, kind, why)));
+        errors.extend(names::qualified_name(kind).into_iter().map(|message| FieldError::invalid(&path, kind, message)));
     }
-    pod_affinity::gates(spec, &format!("{path}.schedulingGates"), errors);
-    pod_affinity::spread(spec, &format!("{path}.topologySpreadConstraints"), errors);
-    dns::hostname_override(spec, path, errors);
-    shaped(spec, path, "serviceAccountName", names::dns_subdomain, errors);
-    shaped(spec, path, "nodeName", names::dns_subdomain, errors);
+    pod_affinity::validate_scheduling_gates(spec, &format!("{path}.schedulingGates"), errors);
+    pod_affinity::validate_spread_constraints(spec, &format!("{path}.topologySpreadConstraints"), errors);
+    dns::validate_hostname_override(spec, path, errors);
+    check_format(spec, path, "serviceAccountName", names::dns_subdomain, errors);
+    check_format(spec, path, "nodeName", names::dns_subdomain, errors);
     in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX), errors);
-    shaped(spec, path, "hostname", names::dns_label, errors);
-    shaped(spec, path, "subdomain", names::dns_label, errors);
-    placement::tolerations(spec, path, errors);
-    dns::aliases(spec, path, errors);
-    shaped(spec, path, "priorityClassName", names::dns_subdomain, errors);
-    shaped(spec, path, "runtimeClassName", names::dns_subdomain, errors);
+    check_format(spec, path, "hostname", names::dns_label, errors);
+    check_format(spec, path, "subdomain", names::dns_label, errors);
+    placement::validate_tolerations(spec, path, errors);
+    dns::validate_host_aliases(spec, path, errors);
+    check_format(spec, path, "priorityClassName", names::dns_subdomain, errors);
+    check_format(spec, path, "runtimeClassName", names::dns_subdomain, errors);
     one_of(spec, path, "preemptionPolicy", &["PreemptLowerPriority", "Never"], errors);
-    let system = text(&spec["os"], "name");
-    if present(spec, "os") && system.is_empty() {
+    let os_name = text(&spec["os"], "name");
+    if is_present(spec, "os") && os_name.is_empty() {
         errors.push(FieldError::required(format!("{path}.os.name"), "cannot be empty"));
-    } else if !matches!(system, "" | "linux" | "windows") {
-        errors.push(FieldError::not_supported(format!("{path}.os"), system, &["linux", "windows"]));
+    } else if !matches!(os_name, "" | "linux" | "windows") {
+        errors.push(FieldError::not_supported(format!("{path}.os"), os_name, &["linux", "windows"]));
     }
 }
 
-fn containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
-    let all = list(spec, "containers");
-    if all.is_empty() {
+fn validate_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+    let items = list(spec, "containers");
+    if items.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
     let mut seen = BTreeSet::new();
-    for (index, item) in all.iter().enumerate() {
+    for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        container::one(item, &path, volumes, errors);
-        resources::resize_policy(spec, item, &path, errors);
+        container::validate(item, &path, volumes, errors);
+        resources::validate_resize_policy(spec, item, &path, errors);
         if !seen.insert(text(item, "name")) {
             errors.push(FieldError::duplicate(format!("{path}.name"), text(item, "name")));
         }
-        lifecycle::all(spec, item, &path, errors);
-        lifecycle::restarts(item, &path, errors);
+        lifecycle::validate(spec, item, &path, errors);
+        lifecycle::validate_restart_policy(item, &path, errors);
     }
-    container::host_ports(all, path, errors);
+    container::validate_host_ports(items, path, errors);
 }
 
-fn init_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
+fn validate_init_containers(spec: &Value, path: &str, volumes: &BTreeSet<String>, errors: &mut Vec<FieldError>) {
     let mut seen: BTreeSet<&str> = list(spec, "containers").iter().map(|item| text(item, "name")).collect();
     for (index, item) in list(spec, "initContainers").iter().enumerate() {
-        let at = format!("{path}[{index}]");
-        container::one(item, &at, volumes, errors);
-        resources::resize_policy(spec, item, &at, errors);
-        lifecycle::restarts(item, &at, errors);
+        let item_path = format!("{path}[{index}]");
+        container::validate(item, &item_path, volumes, errors);
+        resources::validate_resize_policy(spec, item, &item_path, errors);
+        lifecycle::validate_restart_policy(item, &item_path, errors);
         let name = text(item, "name");
         if seen.contains(name) {
-            errors.push(FieldError::duplicate(format!("{at}.name"), name));
+            errors.push(FieldError::duplicate(format!("{item_path}.name"), name));
         } else if !name.is_empty() {
             seen.insert(name);
         }
-        // They run one after the other, so each has the node's ports for itself.
-        container::host_ports(std::slice::from_ref(item), path, errors);
+        // Init containers run sequentially, so they may reuse host ports.
+        container::validate_host_ports(std::slice::from_ref(item), path, errors);
         if item["restartPolicy"] == "Always" {
-            lifecycle::all(spec, item, &at, errors);
+            lifecycle::validate(spec, item, &item_path, errors);
             continue;
         }
         for field in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
-            if present(item, field) {
-                let why = "may not be set for init containers without restartPolicy=Always";
-                errors.push(FieldError::forbidden(format!("{at}.{field}"), why));
+            if is_present(item, field) {
+                let message = "may not be set for init containers without restartPolicy=Always";
+                errors.push(FieldError::forbidden(format!("{item_path}.{field}"), message));
             }
         }
     }
 }
 
-/// On the host network a container's port is the node's.
-fn ports_of_the_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that `hostPort` equals `containerPort` on the host network.
+fn validate_host_network_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if spec["hostNetwork"] != true {
         return;
     }
     for (index, item) in list(spec, "containers").iter().enumerate() {
-        for (at, port) in list(item, "ports").iter().enumerate() {
+        for (port_index, port) in list(item, "ports").iter().enumerate() {
             if let Some(number) = int(port, "hostPort").filter(|number| *number != 0 && int(port, "containerPort") != Some(*number)) {
-                let path = format!("{path}.containers[{index}].ports[{at}].hostPort");
+                let path = format!("{path}.containers[{index}].ports[{port_index}].hostPort");
                 errors.push(FieldError::invalid(path, number, "must match `containerPort` when `hostNetwork` is true"));
             }
         }

@@ -1,57 +1,55 @@
-//! Rules of placement by other Pods and of waiting to be placed: affinity between Pods, spread constraints, scheduling gates.
-//!
-//! In: the spec. Out: field errors. Never: a look at other Pods.
+//! Validates Pod affinity, topology spread constraints and scheduling gates.
 
 use super::placement;
 use crate::{
     names,
     status::FieldError,
     validation::meta::{
-        fields::{among, int, list, present, text},
+        fields::{one_of_strict, int, list, is_present, text},
         metadata,
     },
 };
 use piecework_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Affinity to other Pods.
-pub fn affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates Pod affinity and anti-affinity.
+pub fn validate_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for kind in ["podAffinity", "podAntiAffinity"] {
         let (affinity, base) = (&affinity[kind], format!("{path}.{kind}"));
         for (index, required) in list(affinity, "requiredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
-            term(required, &format!("{base}.requiredDuringSchedulingIgnoredDuringExecution[{index}]"), errors);
+            validate_term(required, &format!("{base}.requiredDuringSchedulingIgnoredDuringExecution[{index}]"), errors);
         }
         for (index, preferred) in list(affinity, "preferredDuringSchedulingIgnoredDuringExecution").iter().enumerate() {
             let path = format!("{base}.preferredDuringSchedulingIgnoredDuringExecution[{index}]");
-            placement::weight(preferred, &path, errors);
-            term(&preferred["podAffinityTerm"], &format!("{path}.podAffinityTerm"), errors);
+            placement::validate_weight(preferred, &path, errors);
+            validate_term(&preferred["podAffinityTerm"], &format!("{path}.podAffinityTerm"), errors);
         }
     }
 }
 
-fn qualified(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    errors.extend(names::qualified_name(name).into_iter().map(|why| FieldError::invalid(path, name, why)));
+fn validate_qualified_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+    errors.extend(names::qualified_name(name).into_iter().map(|message| FieldError::invalid(path, name, message)));
 }
 
-fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for field in ["labelSelector", "namespaceSelector"] {
-        if present(term, field) {
-            metadata::selector(&term[field], &format!("{path}.{field}"), errors);
+        if is_present(term, field) {
+            metadata::validate_selector(&term[field], &format!("{path}.{field}"), errors);
         }
     }
-    // Upstream's path of a name in the list.
+    // Upstream uses a singular path without an index.
     for name in list(term, "namespaces").iter().filter_map(Value::as_str) {
-        errors.extend(names::dns_label(name).into_iter().map(|why| FieldError::invalid(format!("{path}.namespace"), name, why)));
+        errors.extend(names::dns_label(name).into_iter().map(|message| FieldError::invalid(format!("{path}.namespace"), name, message)));
     }
     for field in ["matchLabelKeys", "mismatchLabelKeys"] {
-        label_keys(term, field, path, errors);
+        validate_label_keys(term, field, path, errors);
     }
     let keys: Vec<&str> = list(term, "matchLabelKeys").iter().filter_map(Value::as_str).collect();
-    for (key, at) in twice_selected(&term["labelSelector"], keys.iter().copied().zip(0..).collect()) {
-        errors.push(FieldError::invalid(format!("{path}[{at}]"), key, "exists in both matchLabelKeys and labelSelector"));
+    for (key, key_index) in duplicate_selector_keys(&term["labelSelector"], keys.iter().copied().zip(0..).collect()) {
+        errors.push(FieldError::invalid(format!("{path}[{key_index}]"), key, "exists in both matchLabelKeys and labelSelector"));
     }
-    let opposite: BTreeSet<&str> = list(term, "mismatchLabelKeys").iter().filter_map(Value::as_str).collect();
-    for (index, key) in keys.iter().enumerate().filter(|(_, key)| opposite.contains(*key)) {
+    let mismatch_keys: BTreeSet<&str> = list(term, "mismatchLabelKeys").iter().filter_map(Value::as_str).collect();
+    for (index, key) in keys.iter().enumerate().filter(|(_, key)| mismatch_keys.contains(*key)) {
         let path = format!("{path}.matchLabelKeys[{index}]");
         errors.push(FieldError::invalid(path, *key, "exists in both matchLabelKeys and mismatchLabelKeys"));
     }
@@ -59,34 +57,34 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if key.is_empty() {
         errors.push(FieldError::required(&path, "can not be empty"));
     }
-    qualified(key, &path, errors);
+    validate_qualified_name(key, &path, errors);
 }
 
-fn label_keys(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_label_keys(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
     let (keys, path) = (list(object, field), format!("{path}.{field}"));
-    if !keys.is_empty() && !present(object, "labelSelector") {
+    if !keys.is_empty() && !is_present(object, "labelSelector") {
         errors.push(FieldError::forbidden(path, "must not be specified when labelSelector is not set"));
         return;
     }
     for (index, key) in keys.iter().filter_map(Value::as_str).enumerate() {
-        qualified(key, &format!("{path}[{index}]"), errors);
+        validate_qualified_name(key, &format!("{path}[{index}]"), errors);
     }
 }
 
-/// Those of `keys`, with their places, that the selector names once more than the expression that was made of them
-/// (`strategy::label_keys`).
-fn twice_selected<'a>(selector: &'a Value, keys: BTreeMap<&str, usize>) -> Vec<(&'a str, usize)> {
+/// Returns the `keys`, with their indices, that occur in the selector more than once. One
+/// occurrence is generated by `strategy::validate_label_keys`.
+fn duplicate_selector_keys<'a>(selector: &'a Value, keys: BTreeMap<&str, usize>) -> Vec<(&'a str, usize)> {
     let mut seen: BTreeSet<&str> = selector["matchLabels"].as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
     let expressions = list(selector, "matchExpressions").iter().map(|expression| text(expression, "key"));
     expressions.filter(|key| !seen.insert(key)).filter_map(|key| Some((key, *keys.get(key)?))).collect()
 }
 
-/// `topologySpreadConstraints` at `path`.
-pub fn spread(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let all = list(spec, "topologySpreadConstraints");
+/// Validates `topologySpreadConstraints`.
+pub fn validate_spread_constraints(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let constraints = list(spec, "topologySpreadConstraints");
     let pair = |constraint| (text(constraint, "topologyKey"), text(constraint, "whenUnsatisfiable"));
-    let last: BTreeMap<_, usize> = all.iter().enumerate().map(|(index, constraint)| (pair(constraint), index)).collect();
-    for (index, constraint) in all.iter().enumerate() {
+    let last: BTreeMap<_, usize> = constraints.iter().enumerate().map(|(index, constraint)| (pair(constraint), index)).collect();
+    for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let skew = int(constraint, "maxSkew").unwrap_or(0);
         if skew <= 0 {
@@ -107,32 +105,33 @@ pub fn spread(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::invalid(format!("{path}.minDomains"), domains, "must be greater than zero"));
             }
             if when != "DoNotSchedule" {
-                let why = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when}");
-                errors.push(FieldError::invalid(format!("{path}.minDomains"), domains, why));
+                let message = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when}");
+                errors.push(FieldError::invalid(format!("{path}.minDomains"), domains, message));
             }
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            among(constraint, &path, field, &["Honor", "Ignore"], errors);
+            one_of_strict(constraint, &path, field, &["Honor", "Ignore"], errors);
         }
-        label_keys(constraint, "matchLabelKeys", &path, errors);
+        validate_label_keys(constraint, "matchLabelKeys", &path, errors);
         let keys: Vec<&str> = list(constraint, "matchLabelKeys").iter().filter_map(Value::as_str).collect();
-        // Of a key that comes twice upstream names the first place here, and the last in a term.
-        for (key, at) in twice_selected(&constraint["labelSelector"], keys.iter().copied().zip(0..keys.len()).rev().collect()) {
-            let path = format!("{path}.matchLabelKeys[{at}]");
+        // For a repeated key, upstream reports the first index here but the last in an affinity
+        // term.
+        for (key, key_index) in duplicate_selector_keys(&constraint["labelSelector"], keys.iter().copied().zip(0..keys.len()).rev().collect()) {
+            let path = format!("{path}.matchLabelKeys[{key_index}]");
             errors.push(FieldError::invalid(path, key, "exists in both matchLabelKeys and labelSelector"));
         }
-        if present(constraint, "labelSelector") {
-            metadata::selector(&constraint["labelSelector"], &format!("{path}.labelSelector"), errors);
+        if is_present(constraint, "labelSelector") {
+            metadata::validate_selector(&constraint["labelSelector"], &format!("{path}.labelSelector"), errors);
         }
     }
 }
 
-/// `schedulingGates` at `path`.
-pub fn gates(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates `schedulingGates`.
+pub fn validate_scheduling_gates(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, gate) in list(spec, "schedulingGates").iter().enumerate() {
         let (name, path) = (text(gate, "name"), format!("{path}[{index}]"));
-        qualified(name, &path, errors);
+        validate_qualified_name(name, &path, errors);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path, name));
         }
@@ -145,15 +144,15 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn rules_of_neighbours() {
-        let term = |more: Value| {
+    fn validates_affinity_spread_and_gates() {
+        let term = |extra: Value| {
             let mut term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"a": "b"}}});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| term[key] = value.clone());
+            extra.as_object().into_iter().flatten().for_each(|(key, value)| term[key] = value.clone());
             json!({"affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}})
         };
-        let constraint = |more: Value| {
+        let constraint = |extra: Value| {
             let mut constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
-            more.as_object().into_iter().flatten().for_each(|(key, value)| constraint[key] = value.clone());
+            extra.as_object().into_iter().flatten().for_each(|(key, value)| constraint[key] = value.clone());
             json!({"topologySpreadConstraints": [constraint]})
         };
         let in_term = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0]";
@@ -178,9 +177,9 @@ mod tests {
         ];
         for (spec, path) in rows {
             let mut errors = Vec::new();
-            affinity(&spec["affinity"], "spec.affinity", &mut errors);
-            spread(&spec, "spec.topologySpreadConstraints", &mut errors);
-            gates(&spec, "spec.schedulingGates", &mut errors);
+            validate_affinity(&spec["affinity"], "spec.affinity", &mut errors);
+            validate_spread_constraints(&spec, "spec.topologySpreadConstraints", &mut errors);
+            validate_scheduling_gates(&spec, "spec.schedulingGates", &mut errors);
             let paths: Vec<String> = errors.into_iter().map(|error| error.path).collect();
             assert_eq!(paths, path.into_iter().collect::<Vec<_>>(), "{spec}");
         }

@@ -1,77 +1,75 @@
-//! Rules of projected and downwardAPI volumes (spec/jobs.md 9.10).
-//!
-//! In: the source. Out: field errors. Never: rules of sources that `supported` refuses.
+//! Validates projected and downwardAPI volumes (spec/jobs.md 9.10).
 
 use super::{
     environment,
-    volume::{file_path, key_to_path, mode},
+    volume::{validate_file_path, validate_key_to_path, validate_mode},
 };
 use crate::{
     status::FieldError,
-    validation::meta::fields::{list, present, text},
+    validation::meta::fields::{list, is_present, text},
 };
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-/// Shortest and longest validity of a token in a volume, in seconds.
+/// Minimum and maximum lifetime of a projected token.
 const TOKEN_SECONDS: (i64, i64) = (600, 1 << 32);
 const SOURCES: &[&str] = &["secret", "configMap", "downwardAPI", "serviceAccountToken", "clusterTrustBundle", "podCertificate"];
-/// Pod fields that may become files; labels and annotations with a key in brackets come on top.
+/// Pod fields available as files, in addition to individual labels and annotations.
 const POD_FIELDS: &[&str] = &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-/// A downwardAPI volume. Upstream names the volume in errors about its items.
-pub fn downward_api(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    mode(source, path, "defaultMode", errors);
+/// Validates a downwardAPI volume. As upstream, item errors use the volume's path.
+pub fn validate_downward_api(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    validate_mode(source, path, "defaultMode", errors);
     for item in list(source, "items") {
-        downward_file(item, path, errors);
+        validate_downward_file(item, path, errors);
     }
 }
 
-/// A projected volume: every source, and that no two write one file.
-pub fn all(projected: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    mode(projected, path, "defaultMode", errors);
+/// Validates a projected volume's sources and rejects duplicate file paths.
+pub fn validate(projected: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    validate_mode(projected, path, "defaultMode", errors);
     let mut paths = BTreeSet::new();
-    // A path that was written already is shown by the object that it comes from.
-    let mut written = |item: &Value, shown: &str, errors: &mut Vec<FieldError>| {
+    // A duplicate path is reported with the name of its source.
+    let mut record_path = |item: &Value, label: &str, errors: &mut Vec<FieldError>| {
         let target = text(item, "path");
         if !target.is_empty() && !paths.insert(target.to_owned()) {
-            errors.push(FieldError::invalid(path, &*crate::status::shortened(shown), "conflicting duplicate paths"));
+            errors.push(FieldError::invalid(path, &*crate::status::abbreviate(label), "conflicting duplicate paths"));
         }
     };
     for (index, source) in list(projected, "sources").iter().enumerate() {
-        let at = format!("{path}.sources[{index}]");
-        let given: Vec<&str> = SOURCES.iter().copied().filter(|field| present(source, field)).collect();
-        for field in &given {
-            let (part, at) = (&source[*field], format!("{at}.{field}"));
+        let source_path = format!("{path}.sources[{index}]");
+        let specified: Vec<&str> = SOURCES.iter().copied().filter(|field| is_present(source, field)).collect();
+        for field in &specified {
+            let (part, source_path) = (&source[*field], format!("{source_path}.{field}"));
             match *field {
                 "secret" | "configMap" => {
                     let name = text(part, "name");
                     if name.is_empty() {
-                        errors.push(FieldError::required(format!("{at}.name"), ""));
+                        errors.push(FieldError::required(format!("{source_path}.name"), ""));
                     }
                     for (index, item) in list(part, "items").iter().enumerate() {
-                        key_to_path(item, &format!("{at}.items[{index}]"), errors);
-                        written(item, name, errors);
+                        validate_key_to_path(item, &format!("{source_path}.items[{index}]"), errors);
+                        record_path(item, name, errors);
                     }
                 }
                 "downwardAPI" => {
                     for item in list(part, "items") {
-                        downward_file(item, &at, errors);
-                        written(item, text(item, "path"), errors);
+                        validate_downward_file(item, &source_path, errors);
+                        record_path(item, text(item, "path"), errors);
                     }
                 }
-                "serviceAccountToken" => token(part, &at, path, errors),
+                "serviceAccountToken" => validate_token(part, &source_path, path, errors),
                 _ => {}
             }
         }
-        if given.len() > 1 {
-            errors.push(FieldError::forbidden(at, "may not specify more than 1 volume type per source"));
+        if specified.len() > 1 {
+            errors.push(FieldError::forbidden(source_path, "may not specify more than 1 volume type per source"));
         }
     }
 }
 
-/// Upstream names the volume, not the source, in errors about the token's path.
-fn token(token: &Value, path: &str, volume: &str, errors: &mut Vec<FieldError>) {
+/// Validates a token source. As upstream, path errors use the volume's path.
+fn validate_token(token: &Value, path: &str, volume: &str, errors: &mut Vec<FieldError>) {
     let seconds = token["expirationSeconds"].as_i64();
     let field = format!("{path}.expirationSeconds");
     if let Some(seconds) = seconds.filter(|seconds| *seconds < TOKEN_SECONDS.0) {
@@ -79,22 +77,22 @@ fn token(token: &Value, path: &str, volume: &str, errors: &mut Vec<FieldError>) 
     } else if let Some(seconds) = seconds.filter(|seconds| *seconds > TOKEN_SECONDS.1) {
         errors.push(FieldError::invalid(field, seconds, "may not specify a duration larger than 2^32 seconds"));
     }
-    file_path(token, volume, errors);
+    validate_file_path(token, volume, errors);
 }
 
-fn downward_file(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    file_path(item, path, errors);
-    if present(item, "fieldRef") {
-        environment::pod_field(&item["fieldRef"], POD_FIELDS, &format!("{path}.fieldRef"), errors);
-        if present(item, "resourceFieldRef") {
+fn validate_downward_file(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    validate_file_path(item, path, errors);
+    if is_present(item, "fieldRef") {
+        environment::validate_field_ref(&item["fieldRef"], POD_FIELDS, &format!("{path}.fieldRef"), errors);
+        if is_present(item, "resourceFieldRef") {
             errors.push(FieldError::invalid(path, "resource", "fieldRef and resourceFieldRef can not be specified simultaneously"));
         }
-    } else if present(item, "resourceFieldRef") {
-        environment::resource(&item["resourceFieldRef"], true, &format!("{path}.resourceFieldRef"), errors);
+    } else if is_present(item, "resourceFieldRef") {
+        environment::validate_resource_ref(&item["resourceFieldRef"], true, &format!("{path}.resourceFieldRef"), errors);
     } else {
         errors.push(FieldError::required(path, "one of fieldRef and resourceFieldRef is required"));
     }
-    mode(item, path, "mode", errors);
+    validate_mode(item, path, "mode", errors);
 }
 
 #[cfg(test)]
@@ -105,14 +103,14 @@ mod tests {
     fn check(volume: Value) -> String {
         let mut errors = vec![];
         match volume.get("projected") {
-            Some(source) => all(source, "p", &mut errors),
-            None => downward_api(&volume["downwardAPI"], "d", &mut errors),
+            Some(source) => validate(source, "p", &mut errors),
+            None => validate_downward_api(&volume["downwardAPI"], "d", &mut errors),
         }
         errors.iter().map(|error| error.path.as_str()).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
-    fn table_of_volumes() {
+    fn validates_sources() {
         let field = |path: &str, field: &str| json!({"path": path, "fieldRef": {"fieldPath": field}});
         let sources = |sources: Value| json!({"projected": {"sources": sources}});
         let cases = [

@@ -1,6 +1,4 @@
-//! Rules of resource requests and limits (spec/jobs.md 9.10), in upstream's order and words.
-//!
-//! In: a `resources` map. Out: field errors. Never: whether a node has that much (the scheduler's business).
+//! Validates resource requests and limits, in upstream's order and wording (spec/jobs.md 9.10).
 
 use crate::{
     admission::pod_resources,
@@ -14,26 +12,26 @@ use crate::{
 use piecework_json::Value;
 use std::collections::BTreeSet;
 
-/// Every rule of the resources at `path`.
-pub fn all(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates the `resources` at `path`.
+pub fn validate(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (name, limit) in entries(&resources["limits"]) {
-        named(name, limit, &format!("{path}.limits[{name}]"), errors);
+        validate_resource(name, limit, &format!("{path}.limits[{name}]"), errors);
     }
     for (name, request) in entries(&resources["requests"]) {
-        named(name, request, &format!("{path}.requests[{name}]"), errors);
+        validate_resource(name, request, &format!("{path}.requests[{name}]"), errors);
         let limit = &resources["limits"][name];
-        let overcommits = !resource_names::exclusive(name);
-        let shown = || limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
+        let overcommits = !resource_names::is_exclusive(name);
+        let limit_text = || limit.as_str().map_or_else(|| limit.to_string(), str::to_owned);
         match (quantity(request), quantity(limit)) {
-            (Some(wanted), Some(most)) if wanted != most && !overcommits => errors.push(FieldError::invalid(
+            (Some(requested), Some(max)) if requested != max && !overcommits => errors.push(FieldError::invalid(
                 format!("{path}.requests"),
                 request.clone(),
-                format!("must be equal to {name} limit of {}", shown()),
+                format!("must be equal to {name} limit of {}", limit_text()),
             )),
-            (Some(wanted), Some(most)) if wanted > most => errors.push(FieldError::invalid(
+            (Some(requested), Some(max)) if requested > max => errors.push(FieldError::invalid(
                 format!("{path}.requests"),
                 request.clone(),
-                format!("must be less than or equal to {name} limit of {}", shown()),
+                format!("must be less than or equal to {name} limit of {}", limit_text()),
             )),
             (_, None) if !overcommits => {
                 errors.push(FieldError::required(format!("{path}.limits"), "Limit must be set for non overcommitable resources"));
@@ -41,51 +39,51 @@ pub fn all(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
             _ => {}
         }
     }
-    let all: Vec<&str> = entries(&resources["limits"]).chain(entries(&resources["requests"])).map(|(name, _)| name.as_str()).collect();
-    if all.iter().any(|name| huge_pages(name)) && !all.iter().any(|name| matches!(*name, "cpu" | "memory")) {
+    let names: Vec<&str> = entries(&resources["limits"]).chain(entries(&resources["requests"])).map(|(name, _)| name.as_str()).collect();
+    if names.iter().any(|name| is_huge_pages(name)) && !names.iter().any(|name| matches!(*name, "cpu" | "memory")) {
         errors.push(FieldError::forbidden(path, "HugePages require cpu or memory"));
     }
 }
 
-/// What a Pod has for all its containers together (KEP-2837). `path`: of its spec.
-pub fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates Pod-level resources (KEP-2837). `path` is the path of the spec.
+pub fn validate_pod_level(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (resources, path) = (&spec["resources"], format!("{path}.resources"));
     if resources.is_null() {
         return;
     }
     let before = errors.len();
     for part in ["requests", "limits"] {
-        for (name, _) in entries(&resources[part]).filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory") && !huge_pages(name)) {
+        for (name, _) in entries(&resources[part]).filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory") && !is_huge_pages(name)) {
             errors.push(FieldError::not_supported(format!("{path}.{part}[{name}]"), name.as_str(), &["cpu", "hugepages-", "memory"]));
         }
     }
     if errors.len() > before {
         return;
     }
-    all(resources, &path, errors);
-    for (name, together) in pod_resources::of_containers(spec, "requests") {
+    validate(resources, &path, errors);
+    for (name, total) in pod_resources::container_totals(spec, "requests") {
         let request = &resources["requests"][name.as_str()];
-        if quantity(request).is_some_and(|request| request < together) {
-            let why = format!(
+        if quantity(request).is_some_and(|request| request < total) {
+            let message = format!(
                 "must be greater than or equal to aggregate container requests of {}",
-                crate::admission::quota::print(&name, together)
+                crate::admission::quota::format_amount(&name, total)
             );
-            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), request.clone(), why));
+            errors.push(FieldError::invalid(format!("{path}.requests[{name}]"), request.clone(), message));
         }
     }
     for (index, container) in list(spec, "containers").iter().enumerate() {
-        for (name, own) in entries(&container["resources"]["limits"]) {
-            let most = &resources["limits"][name];
-            if quantity(most).is_some_and(|most| quantity(own) > Some(most)) {
-                let why = format!("must be less than or equal to pod limits of {}", most.as_str().unwrap_or_default());
-                errors.push(FieldError::invalid(format!("{path}.containers[{index}][{name}].limits"), own.clone(), why));
+        for (name, container_limit) in entries(&container["resources"]["limits"]) {
+            let max = &resources["limits"][name];
+            if quantity(max).is_some_and(|max| quantity(container_limit) > Some(max)) {
+                let message = format!("must be less than or equal to pod limits of {}", max.as_str().unwrap_or_default());
+                errors.push(FieldError::invalid(format!("{path}.containers[{index}][{name}].limits"), container_limit.clone(), message));
             }
         }
     }
 }
 
-/// What would become of a container if it were resized. Upstream's paths have no index, but for a duplicate.
-pub fn resize_policy(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates `resizePolicy`. As upstream, only duplicate errors include the list index.
+pub fn validate_resize_policy(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let (policies, path) = (list(container, "resizePolicy"), format!("{path}.resizePolicy"));
     let mut seen = BTreeSet::new();
     for (index, policy) in policies.iter().enumerate() {
@@ -105,12 +103,16 @@ pub fn resize_policy(spec: &Value, container: &Value, path: &str, errors: &mut V
     }
 }
 
-fn named(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    resource_names::container(name, path, errors);
-    resource_names::amount(name, value, path, errors);
+fn validate_resource(name: &str, value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    resource_names::validate_container_name(name, path, errors);
+    resource_names::validate_amount(name, value, path, errors);
 }
 
-/// A quantity as text or as a JSON number.
+/// Parses a quantity given as a string or a JSON number.
+///
+/// # Errors
+///
+/// Fails if the value is not a valid quantity.
 pub fn parse(value: &Value) -> Result<Quantity, QuantityError> {
     match value {
         Value::String(text) => Quantity::parse(text),
@@ -122,6 +124,6 @@ fn quantity(value: &Value) -> Option<Quantity> {
     if value.is_null() { None } else { parse(value).ok() }
 }
 
-fn huge_pages(name: &str) -> bool {
+fn is_huge_pages(name: &str) -> bool {
     name.starts_with("hugepages-")
 }

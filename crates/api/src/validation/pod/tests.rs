@@ -1,12 +1,12 @@
-//! Cases of Pod validation: create, update, status. In: nothing. Never: anything but assertions.
+//! Tests for Pod create, update and status validation.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
     kinds::{Kind, by_kind},
     validation::{
         create,
-        fixtures::{assert_errors, pod, texts, with},
-        rules, status_update,
+        fixtures::{assert_errors, pod, error_strings, with},
+        check_api_rules, status_update,
     },
 };
 use piecework_json::{Value, json};
@@ -16,15 +16,15 @@ fn kind() -> &'static Kind {
 }
 
 #[test]
-fn the_mode_of_an_empty_directory_is_octal() {
-    for (mode, is_refused) in [(0o1777, false), (1777, true), (-1, true)] {
+fn validates_empty_dir_mode() {
+    for (mode, is_rejected) in [(0o1777, false), (1777, true), (-1, true)] {
         let pod = with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {"mode": mode}}]))]);
-        assert_eq!(texts(rules(kind(), &pod, None)).iter().any(|text| text.contains("emptyDir.mode")), is_refused, "{mode}");
+        assert_eq!(error_strings(check_api_rules(kind(), &pod, None)).iter().any(|text| text.contains("emptyDir.mode")), is_rejected, "{mode}");
     }
 }
 
 #[test]
-fn one_change_of_a_valid_pod() {
+fn reports_invalid_fields() {
     let c = "/spec/containers/0";
     let rows: Vec<(String, Value, Vec<&str>)> = vec![
         ("/spec/containers".into(), json!([]), vec!["spec.containers: Required value"]),
@@ -193,32 +193,32 @@ fn one_change_of_a_valid_pod() {
         ("/metadata/namespace".into(), json!(""), vec!["metadata.namespace: Required"]),
     ];
     for (pointer, value, expected) in rows {
-        let what = format!("{pointer} {value}");
-        assert_errors(texts(rules(kind(), &with(pod(), &[(&pointer, value)]), None)), &expected, &what);
+        let case = format!("{pointer} {value}");
+        assert_errors(error_strings(check_api_rules(kind(), &with(pod(), &[(&pointer, value)]), None)), &expected, &case);
     }
-    assert_eq!(texts(create(kind(), &pod())), Vec::<String>::new());
+    assert_eq!(error_strings(create(kind(), &pod())), Vec::<String>::new());
 }
 
-/// The Pod that the Job controller makes from the seed's template passes every rule and no refusal.
+/// A Pod created from the example Job's template is valid and fully supported.
 #[test]
-fn a_jobs_pod_is_valid() {
+fn example_job_pod_is_valid() {
     let template = crate::validation::fixtures::job()["spec"]["template"].clone();
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "pi", "uid": "U", "controller": true, "blockOwnerDeletion": true});
     let object = json!({"apiVersion": "v1", "kind": "Pod", "spec": template["spec"],
         "metadata": {"name": "pi-5rwd7", "generateName": "pi-", "namespace": "default", "uid": "V", "labels": template["metadata"]["labels"],
             "finalizers": ["batch.kubernetes.io/job-tracking"], "ownerReferences": [owner]}});
-    let created = crate::validation::fixtures::prepared("v1", "Pod", object);
-    assert_errors(texts(create(kind(), &created)), &[], "pi-5rwd7");
+    let created = crate::validation::fixtures::prepare("v1", "Pod", object);
+    assert_errors(error_strings(create(kind(), &created)), &[], "pi-5rwd7");
     let tracked = with(created.clone(), &[("/metadata/finalizers", json!([]))]);
-    assert_errors(texts(crate::validation::update(kind(), &tracked, &created)), &[], "finalizer removed");
+    assert_errors(error_strings(crate::validation::update(kind(), &tracked, &created)), &[], "finalizer removed");
 }
 
 #[test]
 fn names_and_mounts_are_unique() {
     let spec = json!([{"name": "c", "image": "i", "volumeMounts": [{"name": "v", "mountPath": "/a"}, {"name": "v", "mountPath": "/a"}]}, {"name": "c", "image": "i"}]);
-    let found = rules(kind(), &with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {}}])), ("/spec/containers", spec)]), None);
+    let actual = check_api_rules(kind(), &with(pod(), &[("/spec/volumes", json!([{"name": "v", "emptyDir": {}}])), ("/spec/containers", spec)]), None);
     assert_errors(
-        texts(found),
+        error_strings(actual),
         &["spec.containers[0].volumeMounts[1].mountPath: Invalid", "spec.containers[1].name: Duplicate value: \"c\""],
         "unique",
     );
@@ -244,50 +244,50 @@ fn updates() {
     ];
     let old = with(pod(), &[("/spec/activeDeadlineSeconds", json!(10))]);
     for (pointer, value, expected) in rows {
-        let what = format!("{pointer} {value}");
-        assert_errors(texts(rules(kind(), &with(old.clone(), &[(pointer, value)]), Some(&old))), &expected, &what);
+        let case = format!("{pointer} {value}");
+        assert_errors(error_strings(check_api_rules(kind(), &with(old.clone(), &[(pointer, value)]), Some(&old))), &expected, &case);
     }
-    let mut more = old.clone();
-    more["spec"]["tolerations"].as_array_mut().unwrap().push(json!({"key": "k", "operator": "Exists"}));
-    assert_errors(texts(rules(kind(), &more, Some(&old))), &[], "an additional toleration");
+    let mut extended = old.clone();
+    extended["spec"]["tolerations"].as_array_mut().unwrap().push(json!({"key": "k", "operator": "Exists"}));
+    assert_errors(error_strings(check_api_rules(kind(), &extended, Some(&old))), &[], "an additional toleration");
 }
 
 #[test]
-fn a_container_does_not_come_back() {
+fn terminated_container_restarts_only_if_policy_allows() {
     let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": "c", "state": state}]});
-    let ended = |code: i64| status(json!({"terminated": {"exitCode": code}}));
-    for (policy, before, after, refused) in [
-        ("Never", ended(1), status(json!({"running": {}})), true),
-        ("Never", ended(0), status(json!({"waiting": {}})), true),
-        ("OnFailure", ended(0), status(json!({"running": {}})), true),
-        ("OnFailure", ended(1), status(json!({"running": {}})), false),
-        ("Always", ended(0), status(json!({"running": {}})), false),
-        ("Never", status(json!({"running": {}})), ended(1), false),
+    let terminated = |code: i64| status(json!({"terminated": {"exitCode": code}}));
+    for (policy, before, after, rejected) in [
+        ("Never", terminated(1), status(json!({"running": {}})), true),
+        ("Never", terminated(0), status(json!({"waiting": {}})), true),
+        ("OnFailure", terminated(0), status(json!({"running": {}})), true),
+        ("OnFailure", terminated(1), status(json!({"running": {}})), false),
+        ("Always", terminated(0), status(json!({"running": {}})), false),
+        ("Never", status(json!({"running": {}})), terminated(1), false),
     ] {
         let base = with(pod(), &[("/spec/restartPolicy", json!(policy))]);
         let (old, new) = (with(base.clone(), &[("/status", before)]), with(base, &[("/status", after)]));
-        assert_eq!(!status_update(kind(), &new, &old).is_empty(), refused, "{policy}");
+        assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
     }
-    // A container's own rules and policy come first.
+    // A container's own rules and policy take precedence.
     let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]);
-    for (own, code, refused) in [
+    for (overrides, code, rejected) in [
         (json!({"restartPolicy": "Always"}), 0, false),
         (json!({"restartPolicy": "Never", "restartPolicyRules": rules}), 42, false),
         (json!({"restartPolicy": "Never", "restartPolicyRules": rules}), 41, true),
     ] {
         let mut base = with(pod(), &[("/spec/restartPolicy", json!("Never"))]);
         let container = base["spec"]["containers"][0].as_object_mut().unwrap();
-        container.extend(own.as_object().unwrap().clone());
+        container.extend(overrides.as_object().unwrap().clone());
         let name = container["name"].clone();
         let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": name, "state": state}]});
-        let ended = status(json!({"terminated": {"exitCode": code}}));
-        let (old, new) = (with(base.clone(), &[("/status", ended)]), with(base, &[("/status", status(json!({"running": {}})))]));
-        assert_eq!(!status_update(kind(), &new, &old).is_empty(), refused, "{own} {code}");
+        let terminated = status(json!({"terminated": {"exitCode": code}}));
+        let (old, new) = (with(base.clone(), &[("/status", terminated)]), with(base, &[("/status", status(json!({"running": {}})))]));
+        assert_eq!(!status_update(kind(), &new, &old).is_empty(), rejected, "{overrides} {code}");
     }
 }
 
 #[test]
-fn what_a_status_says_of_itself() {
+fn validates_status_fields() {
     let rows: Vec<(Value, Vec<&str>)> = vec![
         (json!({"hostIP": "10.0.0.1", "hostIPs": [{"ip": "10.0.0.1"}], "observedGeneration": 1}), vec![]),
         (
@@ -304,7 +304,7 @@ fn what_a_status_says_of_itself() {
     ];
     let old = with(pod(), &[("/status", json!({}))]);
     for (status, expected) in rows {
-        let found = texts(status_update(kind(), &with(old.clone(), &[("/status", status.clone())]), &old));
-        assert_errors(found, &expected, &status.to_string());
+        let actual = error_strings(status_update(kind(), &with(old.clone(), &[("/status", status.clone())]), &old));
+        assert_errors(actual, &expected, &status.to_string());
     }
 }

@@ -1,6 +1,4 @@
-//! What may change in a Pod (spec/jobs.md 9.10, last sentence): a few spec fields, and a status that never restarts what ended.
-//!
-//! In: the new and the stored Pod. Out: field errors. Never: rules of the new object on its own (`pod`).
+//! Validates Pod spec and status updates (spec/jobs.md 9.10).
 
 use super::{annotations, dns, gated_placement};
 use crate::{
@@ -11,15 +9,16 @@ use crate::{
 use piecework_json::{Text, Value};
 use std::collections::BTreeSet;
 
-/// What the error about everything else names.
-const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only \
+/// The mutable fields, as listed in the error for any other change.
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only \
      additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
-/// Conditions whose names need no check.
-const OWN_CONDITIONS: &[&str] = &["PodScheduled", "Ready", "Initialized"];
+/// Built-in condition types, whose names are not validated.
+const SYSTEM_CONDITIONS: &[&str] = &["PodScheduled", "Ready", "Initialized"];
 
-/// The few mutable fields are copied from the stored spec; whatever still differs is refused.
-pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    annotations::update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
+/// Validates a spec update by resetting the mutable fields to their old values and rejecting any
+/// remaining difference.
+pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    annotations::validate_update(&new["metadata"]["annotations"], &old["metadata"]["annotations"], "metadata.annotations", errors);
     let (new, old) = (&new["spec"], &old["spec"]);
     if new == old {
         return;
@@ -30,39 +29,39 @@ pub fn update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
             return;
         }
     }
-    if !deadline(new, old, errors) {
+    if !validate_deadline(new, old, errors) {
         return;
     }
-    tolerations(new, old, errors);
-    gates(new, old, errors);
+    validate_tolerations(new, old, errors);
+    validate_scheduling_gates(new, old, errors);
     let mut comparable = new.clone();
     for field in ["containers", "initContainers"] {
         for (index, container) in list(old, field).iter().enumerate() {
-            put(&mut comparable[field][index], container, "image");
+            copy_field(&mut comparable[field][index], container, "image");
         }
     }
     for field in ["activeDeadlineSeconds", "tolerations", "schedulingGates"] {
-        put(&mut comparable, old, field);
+        copy_field(&mut comparable, old, field);
     }
     if !list(old, "schedulingGates").is_empty() {
-        gated_placement::update(new, old, errors);
-        put(&mut comparable, old, "nodeSelector");
-        if ["podAffinity", "podAntiAffinity"].iter().all(|others| new["affinity"][*others] == old["affinity"][*others]) {
-            put(&mut comparable, old, "affinity");
+        gated_placement::validate_update(new, old, errors);
+        copy_field(&mut comparable, old, "nodeSelector");
+        if ["podAffinity", "podAntiAffinity"].iter().all(|field| new["affinity"][*field] == old["affinity"][*field]) {
+            copy_field(&mut comparable, old, "affinity");
         }
     }
     let negative = int(old, "terminationGracePeriodSeconds").is_some_and(|s| s < 0);
     if negative && int(new, "terminationGracePeriodSeconds") == Some(1) {
-        put(&mut comparable, old, "terminationGracePeriodSeconds");
+        copy_field(&mut comparable, old, "terminationGracePeriodSeconds");
     }
     let mut differences = String::new();
-    compare(&comparable, old, "", &mut differences);
+    write_diff(&comparable, old, "", &mut differences);
     if !differences.is_empty() {
-        errors.push(FieldError::forbidden("spec", format!("pod updates may not change fields other than {CHANGEABLE}\n{differences}")));
+        errors.push(FieldError::forbidden("spec", format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{differences}")));
     }
 }
 
-fn put(target: &mut Value, source: &Value, field: &str) {
+fn copy_field(target: &mut Value, source: &Value, field: &str) {
     let Some(map) = target.as_object_mut() else { return };
     match source.get(field) {
         Some(value) => map.insert(field, value.clone()),
@@ -70,8 +69,8 @@ fn put(target: &mut Value, source: &Value, field: &str) {
     };
 }
 
-/// Writes a line for each value that is gone (`-`) and each that came (`+`). Nothing and an empty list are the same.
-fn compare(new: &Value, old: &Value, path: &str, lines: &mut String) {
+/// Writes a `-` line for each old value and a `+` line for each new one. Null equals an empty list.
+fn write_diff(new: &Value, old: &Value, path: &str, lines: &mut String) {
     let empty = |value: &Value| value.is_null() || value.as_array().is_some_and(Vec::is_empty);
     match (new, old) {
         _ if new == old || (empty(new) && empty(old)) => {}
@@ -79,12 +78,12 @@ fn compare(new: &Value, old: &Value, path: &str, lines: &mut String) {
             let fields: BTreeSet<&Text> = after.keys().chain(before.keys()).collect();
             for field in fields {
                 let path = if path.is_empty() { field.to_string() } else { format!("{path}.{field}") };
-                compare(&new[field.as_str()], &old[field.as_str()], &path, lines);
+                write_diff(&new[field.as_str()], &old[field.as_str()], &path, lines);
             }
         }
         (Value::Array(after), Value::Array(before)) if after.len() == before.len() => {
             for (index, (after, before)) in after.iter().zip(before).enumerate() {
-                compare(after, before, &format!("{path}[{index}]"), lines);
+                write_diff(after, before, &format!("{path}[{index}]"), lines);
             }
         }
         _ => {
@@ -95,8 +94,9 @@ fn compare(new: &Value, old: &Value, path: &str, lines: &mut String) {
     }
 }
 
-/// It may be set, and become earlier. Out: whether what follows is looked at.
-fn deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> bool {
+/// Checks that `activeDeadlineSeconds` is only set or lowered. Returns false if validation should
+/// stop.
+fn validate_deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> bool {
     let path = "spec.activeDeadlineSeconds";
     let before = int(old, "activeDeadlineSeconds");
     let Some(after) = int(new, "activeDeadlineSeconds") else {
@@ -105,20 +105,20 @@ fn deadline(new: &Value, old: &Value, errors: &mut Vec<FieldError>) -> bool {
         }
         return true;
     };
-    let most = i64::from(i32::MAX);
-    let why = if !(0..=most).contains(&after) {
-        format!("must be between 0 and {most}, inclusive")
+    let max = i64::from(i32::MAX);
+    let message = if !(0..=max).contains(&after) {
+        format!("must be between 0 and {max}, inclusive")
     } else if before.is_some_and(|before| after > before) {
         "must be less than or equal to previous value".to_owned()
     } else {
         return true;
     };
-    errors.push(FieldError::invalid(path, after, why));
+    errors.push(FieldError::invalid(path, after, message));
     false
 }
 
-/// Existing ones stay, except that tolerationSeconds may change.
-fn tolerations(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+/// Checks that existing tolerations are unchanged, except for `tolerationSeconds`.
+fn validate_tolerations(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let key = |toleration: &Value| ["key", "operator", "value", "effect"].map(|field| text(toleration, field).to_owned());
     let after: BTreeSet<_> = list(new, "tolerations").iter().map(key).collect();
     if !list(old, "tolerations").iter().all(|before| after.contains(&key(before))) {
@@ -126,18 +126,19 @@ fn tolerations(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn gates(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+fn validate_scheduling_gates(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     let before: BTreeSet<&str> = list(old, "schedulingGates").iter().map(|gate| text(gate, "name")).collect();
     for (index, gate) in list(new, "schedulingGates").iter().enumerate().filter(|(_, gate)| !before.contains(text(gate, "name"))) {
-        let why = format!("only deletion is allowed, but found new scheduling gate '{}'", text(gate, "name"));
-        errors.push(FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), why));
+        let message = format!("only deletion is allowed, but found new scheduling gate '{}'", text(gate, "name"));
+        errors.push(FieldError::forbidden(format!("spec.schedulingGates[{index}].name"), message));
     }
 }
 
-/// Whether a container is run again after this exit code: its rules decide, then its own policy, then the Pod's.
-fn comes_back(pod_spec: &Value, name: &str, code: i64) -> bool {
-    let all = list(pod_spec, "initContainers").iter().chain(list(pod_spec, "containers"));
-    if all.flat_map(|container| list(container, "restartPolicyRules")).any(|rule| rule["action"] == "RestartAllContainers") {
+/// Returns true if a container may restart after this exit code. Its rules take precedence, then
+/// its own policy, then the Pod's.
+fn may_restart(pod_spec: &Value, name: &str, code: i64) -> bool {
+    let containers = list(pod_spec, "initContainers").iter().chain(list(pod_spec, "containers"));
+    if containers.flat_map(|container| list(container, "restartPolicyRules")).any(|rule| rule["action"] == "RestartAllContainers") {
         return true;
     }
     let container = list(pod_spec, "containers").iter().find(|container| container["name"] == name).unwrap_or(&Value::Null);
@@ -149,25 +150,26 @@ fn comes_back(pod_spec: &Value, name: &str, code: i64) -> bool {
     if let Some(rule) = list(container, "restartPolicyRules").iter().find(matches) {
         return rule["action"] == "Restart";
     }
-    let policy = Some(text(container, "restartPolicy")).filter(|own| !own.is_empty()).unwrap_or(text(pod_spec, "restartPolicy"));
+    let policy = Some(text(container, "restartPolicy")).filter(|value| !value.is_empty()).unwrap_or(text(pod_spec, "restartPolicy"));
     policy == "Always" || (policy == "OnFailure" && code != 0)
 }
 
-/// Status of a Pod: what identifies it stays, and no container of a Pod that does not restart comes back from its end.
-pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    annotations::beside(new, old, errors);
+/// Validates a status update. The QoS class is immutable, and a container stays terminated unless
+/// it may restart.
+pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+    annotations::validate_subresource_update(new, old, errors);
     let (status, before) = (&new["status"], &old["status"]);
     for (index, condition) in list(status, "conditions").iter().enumerate() {
         let kind = text(condition, "type");
-        if !OWN_CONDITIONS.contains(&kind) {
+        if !SYSTEM_CONDITIONS.contains(&kind) {
             let path = format!("status.conditions[{index}].Type");
-            errors.extend(names::qualified_name(kind).into_iter().map(|why| FieldError::invalid(&path, kind, why)));
+            errors.extend(names::qualified_name(kind).into_iter().map(|message| FieldError::invalid(&path, kind, message)));
         }
     }
     let nominated = text(status, "nominatedNodeName");
     if !nominated.is_empty() && nominated != text(before, "nominatedNodeName") {
         let path = "status.nominatedNodeName";
-        errors.extend(names::dns_subdomain(nominated).into_iter().map(|why| FieldError::invalid(path, nominated, why)));
+        errors.extend(names::dns_subdomain(nominated).into_iter().map(|message| FieldError::invalid(path, nominated, message)));
     }
     if let Some(generation) = int(status, "observedGeneration").filter(|generation| *generation < 0) {
         errors.push(FieldError::invalid("status.observedGeneration", generation, "must be a non-negative integer"));
@@ -176,8 +178,8 @@ pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid("status.qosClass", text(status, "qosClass"), crate::validation::meta::metadata::IMMUTABLE));
     }
     for (index, before) in list(before, "containerStatuses").iter().enumerate() {
-        let ended = &before["state"]["terminated"];
-        if ended.is_null() || comes_back(&old["spec"], text(before, "name"), ended["exitCode"].as_i64().unwrap_or(0)) {
+        let terminated = &before["state"]["terminated"];
+        if terminated.is_null() || may_restart(&old["spec"], text(before, "name"), terminated["exitCode"].as_i64().unwrap_or(0)) {
             continue;
         }
         for after in list(status, "containerStatuses") {
@@ -191,18 +193,18 @@ pub fn status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid("status.hostIPs[0].ip", first, "must be equal to `hostIP`"));
     }
     for field in ["podIPs", "hostIPs"] {
-        addresses(list(status, field), field, errors);
+        validate_ips(list(status, field), field, errors);
     }
 }
 
-/// At most one address of each family.
-fn addresses(all: &[Value], field: &str, errors: &mut Vec<FieldError>) {
-    for (index, item) in all.iter().enumerate() {
-        dns::address(&item["ip"], &format!("status.{field}[{index}]"), errors);
+/// Checks that the IPs are valid and that there is at most one per family.
+fn validate_ips(ips: &[Value], field: &str, errors: &mut Vec<FieldError>) {
+    for (index, item) in ips.iter().enumerate() {
+        dns::validate_ip(&item["ip"], &format!("status.{field}[{index}]"), errors);
     }
-    let of_version_6 = all.iter().filter(|item| text(item, "ip").contains(':')).count();
-    if of_version_6 > 1 || all.len() - of_version_6 > 1 {
-        let why = "may specify no more than one IP for each IP family";
-        errors.push(FieldError::invalid(format!("status.{field}"), Value::from(all.to_vec()), why));
+    let ipv6_count = ips.iter().filter(|item| text(item, "ip").contains(':')).count();
+    if ipv6_count > 1 || ips.len() - ipv6_count > 1 {
+        let message = "may specify no more than one IP for each IP family";
+        errors.push(FieldError::invalid(format!("status.{field}"), Value::from(ips.to_vec()), message));
     }
 }

@@ -1,11 +1,9 @@
-//! Rules of PodDisruptionBudgets (API reference, policy/v1).
-//!
-//! In: the object. Out: field errors. Never: a look at the Pods.
+//! Validates `policy/v1` PodDisruptionBudgets.
 
 use crate::{
     status::FieldError,
     validation::meta::{
-        fields::{NON_NEGATIVE, among, non_negative, present},
+        fields::{NON_NEGATIVE, one_of_strict, non_negative, is_present},
         metadata,
     },
 };
@@ -14,30 +12,30 @@ use piecework_json::Value;
 const PERCENTAGE: &str = "a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is \
                           '[0-9]+%')";
 
-/// A budget's spec.
-pub fn budget(budget: &Value, errors: &mut Vec<FieldError>) {
+/// Validates a budget's spec.
+pub fn validate(budget: &Value, errors: &mut Vec<FieldError>) {
     let spec = &budget["spec"];
-    if present(spec, "minAvailable") && present(spec, "maxUnavailable") {
+    if is_present(spec, "minAvailable") && is_present(spec, "maxUnavailable") {
         errors.push(FieldError::invalid("spec", spec.clone(), "minAvailable and maxUnavailable cannot be both set"));
     }
     for field in ["minAvailable", "maxUnavailable"] {
-        amount(&spec[field], &format!("spec.{field}"), errors);
+        validate_count_or_percent(&spec[field], &format!("spec.{field}"), errors);
     }
-    if present(spec, "selector") {
-        metadata::selector(&spec["selector"], "spec.selector", errors);
+    if is_present(spec, "selector") {
+        metadata::validate_selector(&spec["selector"], "spec.selector", errors);
     }
-    among(spec, "spec", "unhealthyPodEvictionPolicy", &["AlwaysAllow", "IfHealthyBudget"], errors);
+    one_of_strict(spec, "spec", "unhealthyPodEvictionPolicy", &["AlwaysAllow", "IfHealthyBudget"], errors);
 }
 
-/// What the controller counted.
-pub fn status(budget: &Value, errors: &mut Vec<FieldError>) {
+/// Checks that the status counters are non-negative.
+pub fn validate_status(budget: &Value, errors: &mut Vec<FieldError>) {
     for field in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         non_negative(&budget["status"], "status", field, errors);
     }
 }
 
-/// A number of Pods, or a percentage up to 100.
-fn amount(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates a Pod count or a percentage of at most 100.
+fn validate_count_or_percent(value: &Value, path: &str, errors: &mut Vec<FieldError>) {
     match value {
         Value::Number(number) if number.as_i64().is_some_and(|number| number < 0) => {
             errors.push(FieldError::invalid(path, value.clone(), NON_NEGATIVE));
@@ -61,7 +59,7 @@ mod tests {
     use piecework_json::json;
 
     #[test]
-    fn table() {
+    fn validates_spec() {
         let rows = [
             (json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}}), ""),
             (json!({"maxUnavailable": "50%"}), ""),
@@ -74,7 +72,7 @@ mod tests {
         ];
         for (spec, expected) in rows {
             let mut errors = Vec::new();
-            budget(&json!({"spec": spec}), &mut errors);
+            validate(&json!({"spec": spec}), &mut errors);
             let text = errors.iter().map(|error| format!("{}: {}", error.path, error.body())).collect::<Vec<_>>().join("; ");
             assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{spec}: {text}");
         }

@@ -11,19 +11,20 @@ use crate::{
 };
 use piecework_json::Value;
 
-/// A PriorityClass: names and values of the system are the system's; what Pods were given does not change.
+/// Validates a PriorityClass. System names and values are reserved, and the value and preemption
+/// policy are immutable.
 pub fn validate(class: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let (name, value) = (meta::name(class), int(class, "value").unwrap_or(0));
     if name.starts_with(SYSTEM_PREFIX) {
-        let wrong = match SYSTEM_CLASSES.iter().find(|(system, _, _)| *system == name) {
+        let problem = match SYSTEM_CLASSES.iter().find(|(system, _, _)| *system == name) {
             None => Some(format!("{name} is not a known system priority class")),
             Some((_, expected, _)) if *expected != value => Some(format!("value of {name} PriorityClass must be {expected}")),
             Some(_) if class["globalDefault"] == true => Some(format!("globalDefault of {name} PriorityClass must be false")),
             Some(_) => None,
         };
-        if let Some(wrong) = wrong {
-            let why = format!("priority class names with 'system-' prefix are reserved for system use only. error: {wrong}");
-            errors.push(FieldError::forbidden("metadata.name", why));
+        if let Some(problem) = problem {
+            let message = format!("priority class names with 'system-' prefix are reserved for system use only. error: {problem}");
+            errors.push(FieldError::forbidden("metadata.name", message));
         }
     } else if value > HIGHEST_USER_PRIORITY {
         errors.push(FieldError::forbidden("value", format!("maximum allowed value of a user defined priority is {HIGHEST_USER_PRIORITY}")));

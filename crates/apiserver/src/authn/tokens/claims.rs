@@ -1,6 +1,4 @@
-//! What a token says (RFC 7519, and the private claims of Kubernetes).
-//!
-//! In: claims, the present instant, the audiences that are meant. Out: whether the claims hold. Never: a look at the store, a clock.
+//! Token claims: those of RFC 7519 plus the Kubernetes private claims.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -8,50 +6,51 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claims {
     pub(super) aud: Vec<String>,
-    /// Seconds since 1970, as all times here.
+    /// Unix timestamp in seconds, like `iat` and `nbf`.
     pub(super) exp: i64,
     pub(super) iat: i64,
     pub(super) iss: String,
-    /// Names this one token in audit logs.
+    /// Identifies this token in audit logs.
     pub(super) jti: String,
     #[serde(rename = "kubernetes.io")]
-    pub(super) kubernetes: Kubernetes,
+    pub(super) kubernetes: PrivateClaims,
     pub(super) nbf: i64,
     pub(super) sub: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kubernetes {
+pub(crate) struct PrivateClaims {
     pub(crate) namespace: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) node: Option<Object>,
+    pub(crate) node: Option<ObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) pod: Option<Object>,
+    pub(crate) pod: Option<ObjectRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) secret: Option<Object>,
-    pub(crate) serviceaccount: Object,
+    pub(crate) secret: Option<ObjectRef>,
+    pub(crate) serviceaccount: ObjectRef,
 }
 
-/// One object, this very one and no other of its name.
+/// A reference to an object by name and UID.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Object {
+pub(crate) struct ObjectRef {
     pub(crate) name: String,
-    /// "" for the Node of a Pod that has no object.
+    /// Empty if the Pod's Node object does not exist.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) uid: String,
 }
 
-/// By how many seconds the clocks of those who issue tokens and those who read them may differ (upstream's value).
+/// Tolerated clock skew between issuer and verifier in seconds, as upstream.
 const LEEWAY: i64 = 60;
 
 impl Claims {
-    /// Those of `audiences` that the token is for; why not, when it is for none of them or not valid now.
-    pub(super) fn accepted(&self, now: Timestamp, audiences: &[String]) -> Result<Vec<String>, String> {
-        let wanted: std::collections::BTreeSet<&String> = audiences.iter().collect();
-        let meant: Vec<String> = self.aud.iter().filter(|audience| wanted.contains(audience)).cloned().collect();
-        if meant.is_empty() {
-            let (own, asked) = (quoted(&self.aud), quoted(audiences));
-            return Err(format!("token audiences {own} is invalid for the target audiences {asked}"));
+    /// Checks audience and lifetime. Returns the matching `audiences`, or the reason for rejecting
+    /// the token.
+    pub(super) fn validate(&self, now: Timestamp, audiences: &[String]) -> Result<Vec<String>, String> {
+        let targets: std::collections::BTreeSet<&String> = audiences.iter().collect();
+        let matching: Vec<String> = self.aud.iter().filter(|audience| targets.contains(audience)).cloned().collect();
+        if matching.is_empty() {
+            let (actual, expected) = (quote_list(&self.aud), quote_list(audiences));
+            return Err(format!("token audiences {actual} is invalid for the target audiences {expected}"));
         }
         let now = now.as_second();
         let rules = [
@@ -59,16 +58,16 @@ impl Claims {
             (now - LEEWAY <= self.exp, "service account token has expired"),
             (now + LEEWAY >= self.iat, "service account token is issued in the future"),
         ];
-        match rules.into_iter().find(|(kept, _)| !kept) {
-            Some((_, why)) => Err(why.to_owned()),
-            None => Ok(meant),
+        match rules.into_iter().find(|(is_valid, _)| !is_valid) {
+            Some((_, message)) => Err(message.to_owned()),
+            None => Ok(matching),
         }
     }
 }
 
-/// `["a" "b"]`
-fn quoted(texts: &[String]) -> String {
-    format!("[{}]", texts.iter().map(|text| format!("{text:?}")).collect::<Vec<_>>().join(" "))
+/// Formats a list like Go's `%q`: `["a" "b"]`.
+fn quote_list(values: &[String]) -> String {
+    format!("[{}]", values.iter().map(|value| format!("{value:?}")).collect::<Vec<_>>().join(" "))
 }
 
 #[cfg(test)]
@@ -78,15 +77,15 @@ mod tests {
     use crate::authn::tokens::ISSUER;
 
     #[test]
-    fn table_of_judgements() {
-        let object = || Object { name: "a".into(), uid: "u".into() };
+    fn validates_audience_and_lifetime() {
+        let object = || ObjectRef { name: "a".into(), uid: "u".into() };
         let claims = Claims {
             aud: vec!["x".into(), "y".into()],
             exp: 200,
             iat: 100,
             iss: ISSUER.into(),
             jti: "j".into(),
-            kubernetes: Kubernetes { namespace: "n".into(), node: None, pod: None, secret: None, serviceaccount: object() },
+            kubernetes: PrivateClaims { namespace: "n".into(), node: None, pod: None, secret: None, serviceaccount: object() },
             nbf: 100,
             sub: "system:serviceaccount:n:a".into(),
         };
@@ -102,12 +101,12 @@ mod tests {
             (|_| {}, 150, &["z"], r#"token audiences ["x" "y"] is invalid for the target audiences ["z"]"#),
             (|_| {}, 150, &[], r#"token audiences ["x" "y"] is invalid for the target audiences []"#),
         ];
-        for (change, now, audiences, why) in cases {
+        for (change, now, audiences, message) in cases {
             let mut changed = claims.clone();
             change(&mut changed);
             let audiences: Vec<String> = audiences.iter().map(|a| (*a).to_owned()).collect();
-            let got = changed.accepted(Timestamp::from_second(*now).unwrap(), &audiences);
-            assert_eq!(got.err().unwrap_or_default(), *why, "{now} {audiences:?}");
+            let result = changed.validate(Timestamp::from_second(*now).unwrap(), &audiences);
+            assert_eq!(result.err().unwrap_or_default(), *message, "{now} {audiences:?}");
         }
     }
 }

@@ -6,21 +6,21 @@ use piecework_json::Value;
 
 use super::{
     ISSUER,
-    claims::{Claims, Kubernetes, Object},
+    claims::{Claims, PrivateClaims, ObjectRef},
     jwt, user_name,
 };
-use crate::{authn::Authenticator, error::Outcome};
+use crate::{authn::Authenticator, error::ApiResult};
 
-/// Longest validity, in seconds.
+/// Maximum token lifetime in seconds.
 pub(crate) const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
 
 pub(crate) fn issue(
     authenticator: &Authenticator,
-    kubernetes: Kubernetes,
+    kubernetes: PrivateClaims,
     aud: Vec<String>,
     seconds: i64,
     now: Timestamp,
-) -> Outcome<String> {
+) -> ApiResult<String> {
     let claims = Claims {
         aud,
         exp: now.as_second() + seconds,
@@ -34,15 +34,16 @@ pub(crate) fn issue(
     Ok(jwt::encode(&authenticator.token_key, &claims).map_err(Status::internal)?)
 }
 
-/// A token without a foreseeable end, for an account's own Secret: it ends with the Secret, or with the account.
-pub(crate) fn of_secret(authenticator: &Authenticator, namespace: &str, account: &Value, secret: &Value) -> Outcome<String> {
-    let object = |object: &Value| Object { name: meta::name(object).to_owned(), uid: meta::uid(object).to_owned() };
-    let bound = Kubernetes {
+/// Issues a token for a ServiceAccount token Secret. It stays valid until the Secret or the account
+/// is deleted.
+pub(crate) fn issue_for_secret(authenticator: &Authenticator, namespace: &str, account: &Value, secret: &Value) -> ApiResult<String> {
+    let object = |object: &Value| ObjectRef { name: meta::name(object).to_owned(), uid: meta::uid(object).to_owned() };
+    let claims = PrivateClaims {
         namespace: namespace.to_owned(),
         node: None,
         pod: None,
         secret: Some(object(secret)),
         serviceaccount: object(account),
     };
-    issue(authenticator, bound, vec![ISSUER.to_owned()], MAX_EXPIRATION_SECONDS, authenticator.storage.now())
+    issue(authenticator, claims, vec![ISSUER.to_owned()], MAX_EXPIRATION_SECONDS, authenticator.storage.now())
 }

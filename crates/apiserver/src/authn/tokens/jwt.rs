@@ -1,14 +1,14 @@
 //! Signs and verifies ServiceAccount tokens as JWTs (RFC 7519).
 //!
 //! Only ES256 signatures by the server's own key are accepted. The caller checks lifetime and
-//! audience with [`Claims::accepted`], which uses the server's injected clock.
+//! audience with [`Claims::validate`], which uses the server's injected clock.
 
 use jsonwebtoken::{Algorithm, Header, Validation};
 
 use super::{INVALID, ISSUER, claims::Claims};
 use crate::pki::TokenKey;
 
-/// Longest token that is looked at, in bytes.
+/// Maximum token size in bytes.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
 /// Signs `claims` and returns the token.
@@ -58,35 +58,35 @@ mod tests {
 
     use super::*;
     use crate::{
-        authn::tokens::claims::{Kubernetes, Object},
+        authn::tokens::claims::{PrivateClaims, ObjectRef},
         pki::Pki,
     };
 
     #[test]
-    fn only_our_own_signature_counts() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let key = Pki::open(here.path()).unwrap().token_key().unwrap();
-        let other = Pki::open(there.path()).unwrap().token_key().unwrap();
+    fn rejects_forged_tokens() {
+        let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let key = Pki::open(dir.path()).unwrap().token_key().unwrap();
+        let other = Pki::open(other_dir.path()).unwrap().token_key().unwrap();
         let claims = Claims {
             aud: vec![ISSUER.into()],
             exp: 2,
             iat: 1,
             iss: ISSUER.into(),
             jti: "j".into(),
-            kubernetes: Kubernetes {
+            kubernetes: PrivateClaims {
                 namespace: "n".into(),
                 node: None,
                 pod: None,
                 secret: None,
-                serviceaccount: Object { name: "a".into(), uid: "u".into() },
+                serviceaccount: ObjectRef { name: "a".into(), uid: "u".into() },
             },
             nbf: 1,
             sub: "s".into(),
         };
         let token = encode(&key, &claims).unwrap();
         assert_eq!(decode(&key, &token).as_ref(), Ok(&claims));
-        // The same key read again from its file.
-        assert_eq!(decode(&Pki::open(here.path()).unwrap().token_key().unwrap(), &token).as_ref(), Ok(&claims));
+        // The token still verifies after the key is reloaded from disk.
+        assert_eq!(decode(&Pki::open(dir.path()).unwrap().token_key().unwrap(), &token).as_ref(), Ok(&claims));
         let parts: Vec<&str> = token.split('.').collect();
         // Tokens that are already in use have exactly this header.
         assert_eq!(parts[0], URL_SAFE_NO_PAD.encode(json!({"alg": "ES256", "kid": key.id()}).to_string()));

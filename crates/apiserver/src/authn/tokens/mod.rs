@@ -1,37 +1,37 @@
-//! ServiceAccount tokens (spec/api.md 7): signed, bound to an account and perhaps to a Pod, Node or Secret, and valid for a while.
+//! Issues and verifies ServiceAccount tokens (spec/api.md 7).
 //!
-//! In: requests for tokens, tokens that callers show. Out: tokens, identities, the documents with which others verify them. Never: a token
-//! without an end, a token accepted whose account or bound object is gone.
+//! Every token has an expiry and is bound to an account and optionally to a Pod, Node or Secret.
+//! Deleting any of those objects invalidates it.
 
 pub(crate) mod claims;
 pub(crate) mod issue;
 mod jwt;
 mod verify;
 
-pub(crate) use issue::of_secret;
+pub(crate) use issue::issue_for_secret;
 pub(crate) use verify::authenticate;
 
-/// Who issues the tokens, and the audience of a token that names none: upstream's default inside a cluster.
+/// The token issuer and default audience. Matches upstream's in-cluster default.
 pub(crate) const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
-/// What is said of a token that is nobody's.
+/// The error message for an unrecognized token.
 pub(crate) const INVALID: &str = "invalid bearer token";
 
-/// User name of an account.
+/// Returns the user name of a ServiceAccount.
 pub(crate) fn user_name(namespace: &str, name: &str) -> String {
     format!("{USER_PREFIX}{namespace}:{name}")
 }
 
 const USER_PREFIX: &str = "system:serviceaccount:";
 
-/// Namespace and name of the account behind a user name, if it is one's.
-pub(crate) fn account_of(user: &str) -> Option<(&str, &str)> {
+/// Splits a ServiceAccount user name into namespace and name. Returns `None` for other users.
+pub(crate) fn parse_user_name(user: &str) -> Option<(&str, &str)> {
     user.strip_prefix(USER_PREFIX)?
         .split_once(':')
         .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty() && !name.contains(':'))
 }
 
-/// Groups of every account of a namespace.
+/// Returns the groups of the ServiceAccounts in `namespace`.
 pub(crate) fn groups(namespace: &str) -> Vec<String> {
     vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")]
 }

@@ -1,7 +1,6 @@
-//! From a token to who shows it (spec/api.md 7).
+//! Verifies ServiceAccount tokens (spec/api.md 7).
 //!
-//! In: a token, the audiences that are meant, the store. Out: an identity, or why there is none. Never: an identity whose account, Pod,
-//! Node or Secret is gone or was made anew under the same name.
+//! A token is accepted only while its account and bound object exist with the UIDs in its claims.
 
 use std::collections::BTreeMap;
 
@@ -10,72 +9,75 @@ use piecework_api::{kinds, meta};
 use piecework_json::Value;
 
 use super::{
-    claims::{Claims, Object},
+    claims::{Claims, ObjectRef},
     groups, jwt, user_name,
 };
-use crate::{authn::Authenticator, error::Outcome, identity::Identity, storage::lookup};
+use crate::{authn::Authenticator, error::ApiResult, identity::Identity, storage::lookup};
 
-/// How long after the beginning of an object's deletion tokens bound to it still count: Pods that end may still need theirs.
+/// How long a token stays valid after its bound object's `deletionTimestamp`, since terminating
+/// Pods may still need it.
 pub const DELETION_LEEWAY: SignedDuration = SignedDuration::from_secs(60);
 
-/// What callers learn when a Pod, Node or Secret that the token needs is not there any more (upstream's words, like all others here).
+/// The error for a token whose bound Pod, Node or Secret is gone. All messages in this module match
+/// upstream.
 const INVALIDATED: &str = "service account token has been invalidated";
 
-/// Who the token is for, and which of `audiences` it is good for. The inner error says why it is not accepted.
+/// Returns the token's identity and the matching `audiences`. The inner error is the reason for
+/// rejecting it.
 pub(crate) async fn authenticate(
     authenticator: &Authenticator,
     token: &str,
     audiences: &[String],
-) -> Outcome<Result<(Identity, Vec<String>), String>> {
+) -> ApiResult<Result<(Identity, Vec<String>), String>> {
     let claims = match jwt::decode(&authenticator.token_key, token) {
         Ok(claims) => claims,
-        Err(why) => return Ok(Err(why.to_owned())),
+        Err(reason) => return Ok(Err(reason.to_owned())),
     };
-    let audiences = match claims.accepted(authenticator.storage.now(), audiences) {
+    let audiences = match claims.validate(authenticator.storage.now(), audiences) {
         Ok(audiences) => audiences,
-        Err(why) => return Ok(Err(why)),
+        Err(reason) => return Ok(Err(reason)),
     };
     let private = &claims.kubernetes;
-    let bound = [
+    let bound_objects = [
         ("ServiceAccount", Some(&private.serviceaccount)),
         ("Secret", private.secret.as_ref()),
         ("Pod", private.pod.as_ref()),
-        // The Node of a Pod's token is told, not demanded: the Pod's end ends the token.
+        // In a Pod-bound token the Node claim is informational: only the Pod has to exist.
         ("Node", private.node.as_ref().filter(|_| private.pod.is_none())),
     ];
-    for (kind, object) in bound {
+    for (kind, object) in bound_objects {
         let Some(object) = object else { continue };
-        if let Some(why) = wrong(authenticator, kind, &private.namespace, object).await? {
-            return Ok(Err(why));
+        if let Some(reason) = check_bound_object(authenticator, kind, &private.namespace, object).await? {
+            return Ok(Err(reason));
         }
     }
     Ok(Ok((identity(&claims), audiences)))
 }
 
-/// Why a token does not count any more that needs the object.
-async fn wrong(authenticator: &Authenticator, kind: &str, namespace: &str, object: &Object) -> Outcome<Option<String>> {
-    let account = kind == "ServiceAccount";
-    let gone = || if account { format!("serviceaccounts {:?} not found", object.name) } else { INVALIDATED.to_owned() };
-    let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(gone())) };
-    let place = Some(namespace).filter(|_| resource.namespaced());
-    let Some(found) = lookup::find(&authenticator.storage, resource, place, &object.name).await? else { return Ok(Some(gone())) };
+/// Returns the reason for rejecting a token bound to `object`, if there is one.
+async fn check_bound_object(authenticator: &Authenticator, kind: &str, namespace: &str, object: &ObjectRef) -> ApiResult<Option<String>> {
+    let is_account = kind == "ServiceAccount";
+    let not_found = || if is_account { format!("serviceaccounts {:?} not found", object.name) } else { INVALIDATED.to_owned() };
+    let Some(resource) = kinds::by_kind("v1", kind) else { return Ok(Some(not_found())) };
+    let scope = Some(namespace).filter(|_| resource.namespaced());
+    let Some(found) = lookup::find(&authenticator.storage, resource, scope, &object.name).await? else { return Ok(Some(not_found())) };
     let uid = meta::uid(&found.object);
     Ok(if uid != object.uid {
-        let (what, claim) = match kind.to_lowercase() {
-            _ if account => ("service account".to_owned(), "claim".to_owned()),
+        let (label, claim) = match kind.to_lowercase() {
+            _ if is_account => ("service account".to_owned(), "claim".to_owned()),
             kind => (kind.clone(), format!("service account {kind} ref claim")),
         };
-        Some(format!("{what} UID ({uid}) does not match {claim} ({})", object.uid))
-    } else if !long_deleted(&found.object, authenticator.storage.now()) {
+        Some(format!("{label} UID ({uid}) does not match {claim} ({})", object.uid))
+    } else if !is_past_deletion_leeway(&found.object, authenticator.storage.now()) {
         None
-    } else if account {
+    } else if is_account {
         Some(format!("service account {namespace}/{} has been deleted", object.name))
     } else {
-        Some(gone())
+        Some(not_found())
     })
 }
 
-fn long_deleted(object: &Value, now: Timestamp) -> bool {
+fn is_past_deletion_leeway(object: &Value, now: Timestamp) -> bool {
     let deleted = object["metadata"]["deletionTimestamp"].as_str().and_then(|text| text.parse::<Timestamp>().ok());
     deleted.is_some_and(|deleted| deleted.duration_until(now) > DELETION_LEEWAY)
 }
@@ -87,11 +89,11 @@ fn identity(claims: &Claims) -> Identity {
         extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
     };
     add("credential-id", &format!("JTI={}", claims.jti));
-    for (what, object) in [("pod", &private.pod), ("node", &private.node)] {
+    for (label, object) in [("pod", &private.pod), ("node", &private.node)] {
         if let Some(object) = object {
-            add(&format!("{what}-name"), &object.name);
+            add(&format!("{label}-name"), &object.name);
             if !object.uid.is_empty() {
-                add(&format!("{what}-uid"), &object.uid);
+                add(&format!("{label}-uid"), &object.uid);
             }
         }
     }
@@ -101,5 +103,5 @@ fn identity(claims: &Claims) -> Identity {
         uid: private.serviceaccount.uid.clone(),
         extra,
     }
-    .known()
+    .into_authenticated()
 }

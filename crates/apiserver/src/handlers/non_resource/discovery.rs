@@ -1,6 +1,7 @@
-//! Discovery (spec/api.md 3): which groups, versions and resources there are.
+//! Serves API discovery (spec/api.md 3).
 //!
-//! In: the registry of kinds. Out: legacy and aggregated documents, made once at start. Never: a resource that is not served.
+//! The documents are derived from the kind registry. Those for `/api` and `/apis` are built once at
+//! startup, in legacy and aggregated form.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -14,13 +15,14 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     codec::{negotiation, response},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
 };
 
 const AGGREGATED_V2: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const AGGREGATED_V2BETA1: &str = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
 
-/// The order in which clients look a resource up that several groups have, and in which `kubectl get all` prints (upstream's priorities).
+/// Group priority, as upstream. It decides which group wins for an ambiguous resource name and the
+/// output order of `kubectl get all`.
 const GROUP_ORDER: &[&str] = &[
     "apps",
     "events.k8s.io",
@@ -50,13 +52,13 @@ pub(crate) struct Document {
 /// All discovery documents of one server.
 #[derive(Debug)]
 pub(crate) struct Documents {
-    core: Family,
-    groups: Family,
+    core: DocumentVariants,
+    groups: DocumentVariants,
 }
 
-/// One path in its three forms.
+/// The three formats of one discovery endpoint.
 #[derive(Debug)]
-struct Family {
+struct DocumentVariants {
     legacy: Document,
     v2: Document,
     v2beta1: Document,
@@ -70,14 +72,14 @@ impl Document {
     }
 
     fn json(content_type: &'static str, value: &Value) -> Self {
-        // Like all answers it ends its line: there are clients that read line by line.
+        // End with a newline like all responses, because some clients read line by line.
         Document::new(content_type, format!("{value}\n").into_bytes())
     }
 
-    /// 200, or 304 when the client has this very document.
+    /// Responds with the document, or with 304 if the client's ETag matches.
     pub(crate) fn response(&self, headers: &HeaderMap) -> Response<Body> {
-        let same = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| sent == self.etag);
-        let (code, body) = if same { (StatusCode::NOT_MODIFIED, Bytes::new()) } else { (StatusCode::OK, self.body.clone()) };
+        let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| sent == self.etag);
+        let (code, body) = if etag_matches { (StatusCode::NOT_MODIFIED, Bytes::new()) } else { (StatusCode::OK, self.body.clone()) };
         let mut response = response::with_type(code, self.content_type, body);
         response.headers_mut().insert(header::ETAG, self.etag.clone());
         response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
@@ -94,40 +96,40 @@ impl Documents {
         });
         let groups: Vec<Value> = group_names().into_iter().map(|group| group_value(group, false)).collect();
         let groups = json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups});
-        Documents { core: Family::new(&versions, &[""]), groups: Family::new(&groups, &group_names()) }
+        Documents { core: DocumentVariants::new(&versions, &[""]), groups: DocumentVariants::new(&groups, &group_names()) }
     }
 
     /// `/api`
-    pub(crate) fn core(&self, headers: &HeaderMap) -> Outcome<Response<Body>> {
-        self.core.choose(headers)
+    pub(crate) fn core(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
+        self.core.negotiate(headers)
     }
 
     /// `/apis`
-    pub(crate) fn groups(&self, headers: &HeaderMap) -> Outcome<Response<Body>> {
-        self.groups.choose(headers)
+    pub(crate) fn groups(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
+        self.groups.negotiate(headers)
     }
 }
 
-impl Family {
+impl DocumentVariants {
     fn new(legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
             let items: Vec<Value> = groups.iter().map(|group| aggregated_group(group)).collect();
             json!({"kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{version}"), "metadata": {}, "items": items})
         };
-        Family {
+        DocumentVariants {
             legacy: Document::json("application/json", legacy),
             v2: Document::json(AGGREGATED_V2, &aggregated("v2")),
             v2beta1: Document::json(AGGREGATED_V2BETA1, &aggregated("v2beta1")),
         }
     }
 
-    fn choose(&self, headers: &HeaderMap) -> Outcome<Response<Body>> {
+    fn negotiate(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
         for clause in negotiation::clauses(headers).iter().filter(|clause| clause.is_json()) {
             let aggregated =
                 clause.parameter("as") == Some("APIGroupDiscoveryList") && clause.parameter("g") == Some("apidiscovery.k8s.io");
             let document = match (clause.parameter("as"), clause.parameter("v")) {
                 (None, _) => &self.legacy,
-                // A profile names a variant that is not served; the next clause decides.
+                // Profiles are not served, so such a clause is skipped.
                 (Some(_), Some("v2")) if aggregated && clause.parameter("profile").is_none() => &self.v2,
                 (Some(_), Some("v2beta1")) if aggregated => &self.v2beta1,
                 _ => continue,
@@ -138,7 +140,7 @@ impl Family {
     }
 }
 
-/// `/`: where to look further.
+/// Returns the list of paths served at `/`.
 pub(crate) fn paths() -> Value {
     let mut paths: Vec<String> = ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
     for group in group_names() {
@@ -151,34 +153,34 @@ pub(crate) fn paths() -> Value {
 }
 
 /// `/apis/GROUP`
-pub(crate) fn group(name: &str) -> Outcome<Response<Body>> {
+pub(crate) fn group(name: &str) -> ApiResult<Response<Body>> {
     if !group_names().contains(&name) {
-        return Err(Failure::PageNotFound);
+        return Err(ApiError::PageNotFound);
     }
     Ok(response::json(StatusCode::OK, &group_value(name, true)))
 }
 
-/// The answer to a path that means nothing.
-pub(crate) fn nothing_at(path: &str) -> Failure {
+/// Returns the 404 error for an unknown path.
+pub(crate) fn path_not_found(path: &str) -> ApiError {
     match path.splitn(4, '/').collect::<Vec<_>>()[..] {
-        ["", "api", ..] => nothing_in(""),
-        ["", "apis", group, _] => nothing_in(group),
-        _ => Failure::PageNotFound,
+        ["", "api", ..] => not_found_in_group(""),
+        ["", "apis", group, _] => not_found_in_group(group),
+        _ => ApiError::PageNotFound,
     }
 }
 
-/// Within a group that is served clients get a Status, as from upstream.
-fn nothing_in(group: &str) -> Failure {
+/// As upstream, an unknown path inside a served group gets a Status instead of plain text.
+fn not_found_in_group(group: &str) -> ApiError {
     if versions(group).is_empty() {
-        return Failure::PageNotFound;
+        return ApiError::PageNotFound;
     }
     Status::failure(404, "NotFound", "the server could not find the requested resource").into()
 }
 
 /// `/api/v1`, `/apis/GROUP/VERSION`
-pub(crate) fn resources(group: &str, version: &str) -> Outcome<Response<Body>> {
+pub(crate) fn resources(group: &str, version: &str) -> ApiResult<Response<Body>> {
     if !versions(group).contains(&version) {
-        return Err(nothing_in(group));
+        return Err(not_found_in_group(group));
     }
     let mut resources = Vec::new();
     for kind in kinds::served().filter(|kind| kind.group == group && kind.version == version) {
@@ -196,9 +198,9 @@ pub(crate) fn resources(group: &str, version: &str) -> Outcome<Response<Body>> {
     Ok(response::json(StatusCode::OK, &list))
 }
 
-/// Resources are told by name: `kubectl get all` shows them in this order.
+/// Sorts resources by the given name field. `kubectl get all` prints them in this order.
 fn sort_by(resources: &mut [Value], name: &str) {
-    resources.sort_by(|one, other| one[name].as_str().cmp(&other[name].as_str()));
+    resources.sort_by(|a, b| a[name].as_str().cmp(&b[name].as_str()));
 }
 
 fn legacy_resources(kind: &Kind) -> Vec<Value> {
@@ -212,7 +214,7 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
         main["categories"] = json!(kind.categories);
     }
     main["storageVersionHash"] = json!(storage_version_hash(kind));
-    let mut all = vec![main];
+    let mut resources = vec![main];
     for subresource in kind.subresources {
         let mut entry =
             json!({"name": format!("{}/{}", kind.plural, subresource.name), "singularName": "", "namespaced": kind.namespaced()});
@@ -223,12 +225,12 @@ fn legacy_resources(kind: &Kind) -> Vec<Value> {
         }
         entry["kind"] = json!(response_kind);
         entry["verbs"] = json!(subresource.verbs);
-        all.push(entry);
+        resources.push(entry);
     }
-    all
+    resources
 }
 
-/// Changes only when the stored form does.
+/// Returns a hash that changes only when the storage version does.
 fn storage_version_hash(kind: &Kind) -> String {
     use base64::Engine;
     let digest = Sha256::digest(format!("{}/{}/{}", kind.group, kind.version, kind.kind));
@@ -294,7 +296,7 @@ fn create_only<'a>(group: &'a str, version: &'a str) -> impl Iterator<Item = &'s
     kinds::create_only().iter().filter(move |resource| resource.group == group && resource.version == version)
 }
 
-/// All groups but the core group.
+/// Returns all groups except the core group, in priority order.
 fn group_names() -> Vec<&'static str> {
     let mut names = Vec::new();
     for name in kinds::served().map(|kind| kind.group).chain(kinds::create_only().iter().map(|resource| resource.group)) {
@@ -302,7 +304,7 @@ fn group_names() -> Vec<&'static str> {
             names.push(name);
         }
     }
-    names.sort_by_key(|name| GROUP_ORDER.iter().position(|known| known == name).unwrap_or(GROUP_ORDER.len()));
+    names.sort_by_key(|name| GROUP_ORDER.iter().position(|entry| entry == name).unwrap_or(GROUP_ORDER.len()));
     names
 }
 

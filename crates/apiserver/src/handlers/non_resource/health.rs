@@ -1,6 +1,6 @@
-//! `/healthz`, `/livez`, `/readyz` (spec/api.md 8).
+//! Serves `/healthz`, `/livez` and `/readyz` (spec/api.md 8).
 //!
-//! In: the store. Out: `ok` or what fails. Never: a secret: these paths are open to anyone who reaches the port.
+//! These endpoints need no credentials, so failure reasons are withheld.
 
 use std::time::Duration;
 
@@ -10,27 +10,27 @@ use piecework_store::Store;
 
 use crate::{
     codec::response,
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     request::query::Query,
 };
 
 /// Names of the checks, in the order they are printed.
 const CHECKS: &[&str] = &["ping", "store"];
 
-/// How long the store may take to answer a check: whoever probes waits for a few seconds at most.
-pub const STORE_PATIENCE: Duration = Duration::from_secs(2);
+/// Timeout of the store health check. Probes wait only a few seconds.
+pub const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-async fn passes(check: &str, store: &dyn Store) -> bool {
+async fn run_check(check: &str, store: &dyn Store) -> bool {
     match check {
-        "store" => tokio::time::timeout(STORE_PATIENCE, store.revision()).await.is_ok_and(|newest| newest.is_ok()),
+        "store" => tokio::time::timeout(STORE_CHECK_TIMEOUT, store.revision()).await.is_ok_and(|revision| revision.is_ok()),
         _ => true,
     }
 }
 
-pub(crate) async fn answer(endpoint: &str, only: Option<&str>, query: &Query, store: &dyn Store) -> Outcome<Response<Body>> {
-    if let Some(name) = only {
-        let check = CHECKS.iter().find(|check| **check == name).ok_or(Failure::PageNotFound)?;
-        return Ok(if passes(check, store).await {
+pub(crate) async fn handle(endpoint: &str, single_check: Option<&str>, query: &Query, store: &dyn Store) -> ApiResult<Response<Body>> {
+    if let Some(name) = single_check {
+        let check = CHECKS.iter().find(|check| **check == name).ok_or(ApiError::PageNotFound)?;
+        return Ok(if run_check(check, store).await {
             response::text(StatusCode::OK, "ok")
         } else {
             response::text(StatusCode::INTERNAL_SERVER_ERROR, "internal server error: reason withheld\n")
@@ -45,7 +45,7 @@ pub(crate) async fn answer(endpoint: &str, only: Option<&str>, query: &Query, st
         if excluded.contains(check) {
             excluded.retain(|name| name != check);
             lines.push_str(&format!("[+]{check} excluded: ok\n"));
-        } else if passes(check, store).await {
+        } else if run_check(check, store).await {
             lines.push_str(&format!("[+]{check} ok\n"));
         } else {
             healthy = false;

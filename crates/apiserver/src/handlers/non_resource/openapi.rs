@@ -1,7 +1,7 @@
-//! OpenAPI documents (spec/api.md 3.4).
+//! Serves the OpenAPI documents with ETags (spec/api.md 3.4).
 //!
-//! In: documents of the api crate. Out: responses with ETags. Never: JSON of v2 for a client that did not ask for JSON: old kubectl stops
-//! on it.
+//! The v2 document is sent as JSON only if the client accepts JSON, because old kubectl versions
+//! fail on it.
 
 use std::sync::OnceLock;
 
@@ -13,17 +13,17 @@ use piecework_api::{openapi, status::Status};
 use super::discovery::Document;
 use crate::{
     codec::{negotiation, response},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     request::query::Query,
 };
 
-/// Clients ask for this, or for a spelling with `@` in place of the dot before `v1.0`; but kubectl 1.27 and 1.28 cannot parse a
-/// Content-Type with an `@` (seen: "mime: unexpected content after media subtype"), so the answer always has the dot.
+/// Clients request this type or `V2_TYPE_AT`. Responses always use this one, because kubectl 1.27
+/// and 1.28 cannot parse an `@` in a Content-Type ("mime: unexpected content after media subtype").
 const V2_TYPE: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const V2_TYPE_AT: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
-/// `/openapi/v2`: JSON, or protobuf where that is asked for by name (kubectl does).
-pub(crate) fn v2(headers: &HeaderMap) -> Outcome<Response<Body>> {
+/// Serves `/openapi/v2` as JSON, or as protobuf if requested explicitly, as kubectl does.
+pub(crate) fn v2(headers: &HeaderMap) -> ApiResult<Response<Body>> {
     static PROTOBUF: OnceLock<Document> = OnceLock::new();
     static JSON: OnceLock<Document> = OnceLock::new();
     let protobuf = || PROTOBUF.get_or_init(|| Document::new(V2_TYPE, openapi::v2_protobuf().to_vec()));
@@ -44,12 +44,12 @@ pub(crate) fn v3_index(headers: &HeaderMap) -> Response<Body> {
     Document::new("application/json", openapi::v3_index().to_string().into_bytes()).response(headers)
 }
 
-/// `/openapi/v3/PATH`: cached for ever when the client names the hash it wants and that is the current one.
-pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> Outcome<Response<Body>> {
-    let Some((document, hash)) = openapi::v3_text(path) else { return Err(Failure::PageNotFound) };
+/// Serves `/openapi/v3/PATH`. The response is marked immutable if the request has the current hash.
+pub(crate) fn v3(path: &str, headers: &HeaderMap, query: &Query) -> ApiResult<Response<Body>> {
+    let Some((document, hash)) = openapi::v3_text(path) else { return Err(ApiError::PageNotFound) };
     let etag = HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
-    let known = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| *sent == etag);
-    let mut response = if known {
+    let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| *sent == etag);
+    let mut response = if etag_matches {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response

@@ -1,6 +1,5 @@
-//! How others verify our tokens: OpenID discovery and the set of public keys (RFC 7517).
-//!
-//! In: the key, the server's address. Out: two documents. Never: anything secret.
+//! Serves OpenID discovery and the public key set (RFC 7517), so that third parties can verify
+//! ServiceAccount tokens.
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use crate::{
     pki::{TOKEN_ALGORITHM, TokenKey},
 };
 
-/// Seconds that clients may keep these documents: upstream's value.
+/// The `Cache-Control` value for these documents, as upstream.
 const MAX_AGE: &str = "public, max-age=3600";
 
 /// `/.well-known/openid-configuration`

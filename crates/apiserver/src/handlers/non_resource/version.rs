@@ -1,6 +1,4 @@
-//! `/version` (spec/api.md 8).
-//!
-//! In: nothing. Out: the version document. Never: another version than nodes tell.
+//! Serves `/version` (spec/api.md 8). It is the same version that nodes report.
 
 use piecework_api::version::{GIT_VERSION, release};
 use piecework_json::{Value, json};
@@ -24,7 +22,7 @@ pub(crate) fn document() -> Value {
     })
 }
 
-/// Architecture names as the field uses them.
+/// Returns the Go name of the CPU architecture.
 fn platform() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

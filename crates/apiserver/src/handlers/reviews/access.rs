@@ -1,6 +1,4 @@
-//! Whether somebody may do something (`selfsubjectaccessreviews`, `subjectaccessreviews`, `localsubjectaccessreviews`).
-//!
-//! In: a question about the caller, or about a user and groups. Out: allowed or not, and why. Never: an action.
+//! Serves `selfsubjectaccessreviews`, `subjectaccessreviews` and `localsubjectaccessreviews`.
 
 use std::collections::BTreeMap;
 
@@ -9,19 +7,19 @@ use piecework_json::{Value, json};
 
 use crate::{
     authz::{self, Attributes, ResourceAttributes},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     handlers::Exchange,
     identity::Identity,
 };
 
-pub(super) async fn of_caller(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
+pub(super) async fn review_caller(exchange: &Exchange<'_>, review: &Value) -> ApiResult<Value> {
     let mut errors = Vec::new();
-    let asked = attributes(&review["spec"], &mut errors);
-    nameless(review, "must be empty", &mut errors);
-    answer(exchange, &exchange.request.caller, asked, "SelfSubjectAccessReview", errors).await
+    let attributes = parse_attributes(&review["spec"], &mut errors);
+    validate_empty_metadata(review, "must be empty", &mut errors);
+    evaluate(exchange, &exchange.request.caller, attributes, "SelfSubjectAccessReview", errors).await
 }
 
-pub(super) async fn of_subject(exchange: &Exchange<'_>, kind: &str, namespace: Option<&str>, review: &Value) -> Outcome<Value> {
+pub(super) async fn review_subject(exchange: &Exchange<'_>, kind: &str, namespace: Option<&str>, review: &Value) -> ApiResult<Value> {
     let spec = &review["spec"];
     let list = |value: &Value| value.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect::<Vec<_>>();
     let extra: BTreeMap<String, Vec<String>> =
@@ -33,51 +31,51 @@ pub(super) async fn of_subject(exchange: &Exchange<'_>, kind: &str, namespace: O
         extra,
     };
     let mut errors = Vec::new();
-    let asked = attributes(spec, &mut errors);
+    let attributes = parse_attributes(spec, &mut errors);
     if subject.user.is_empty() && subject.groups.is_empty() {
         errors.push(FieldError::invalid("spec.user", "", "at least one of user or group must be specified"));
     }
-    nameless(review, if namespace.is_some() { "must be empty except for namespace" } else { "must be empty" }, &mut errors);
+    validate_empty_metadata(review, if namespace.is_some() { "must be empty except for namespace" } else { "must be empty" }, &mut errors);
     if let Some(namespace) = namespace {
         let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
-        let named = resource["namespace"].as_str().unwrap_or("");
-        if resource.is_object() && named != namespace {
-            errors.push(FieldError::invalid("spec.resourceAttributes.namespace", named, "must match metadata.namespace"));
+        let requested_namespace = resource["namespace"].as_str().unwrap_or("");
+        if resource.is_object() && requested_namespace != namespace {
+            errors.push(FieldError::invalid("spec.resourceAttributes.namespace", requested_namespace, "must match metadata.namespace"));
         }
         if path.is_object() {
             errors.push(FieldError::invalid("spec.nonResourceAttributes", path.clone(), "disallowed on this kind of request"));
         }
     }
-    answer(exchange, &subject, asked, kind, errors).await
+    evaluate(exchange, &subject, attributes, kind, errors).await
 }
 
-/// A question is no object: it has no name and no labels.
-fn nameless(review: &Value, why: &str, errors: &mut Vec<FieldError>) {
-    const SERVERS: &[&str] = &["creationTimestamp", "deletionTimestamp", "managedFields", "namespace", "selfLink", "uid"];
-    // Protobuf has no absent numbers.
+/// Rejects metadata such as a name or labels, because reviews are not stored.
+fn validate_empty_metadata(review: &Value, detail: &str, errors: &mut Vec<FieldError>) {
+    const SERVER_FIELDS: &[&str] = &["creationTimestamp", "deletionTimestamp", "managedFields", "namespace", "selfLink", "uid"];
+    // Protobuf clients send zero values for unset fields.
     let empty = |value: &Value| [json!(null), json!(""), json!(0), json!(false), json!([]), json!({})].contains(value);
-    let mut own = review["metadata"].as_object().into_iter().flatten();
-    if own.any(|(field, value)| !SERVERS.contains(&field.as_str()) && !empty(value)) {
-        errors.push(FieldError::invalid("metadata", review["metadata"].clone(), why));
+    let mut fields = review["metadata"].as_object().into_iter().flatten();
+    if fields.any(|(field, value)| !SERVER_FIELDS.contains(&field.as_str()) && !empty(value)) {
+        errors.push(FieldError::invalid("metadata", review["metadata"].clone(), detail));
     }
 }
 
-async fn answer(
+async fn evaluate(
     exchange: &Exchange<'_>,
     identity: &Identity,
-    asked: Option<Attributes>,
+    attributes: Option<Attributes>,
     kind: &str,
     errors: Vec<FieldError>,
-) -> Outcome<Value> {
-    let Some(asked) = asked.filter(|_| errors.is_empty()) else { return Err(invalid(kind, errors)) };
-    Ok(match authz::allowed(&exchange.state.authorizer, identity, &asked).await? {
+) -> ApiResult<Value> {
+    let Some(attributes) = attributes.filter(|_| errors.is_empty()) else { return Err(invalid(kind, errors)) };
+    Ok(match authz::check_access(&exchange.state.authorizer, identity, &attributes).await? {
         Some(reason) if reason.is_empty() => json!({"allowed": true}),
         Some(reason) => json!({"allowed": true, "reason": reason}),
         None => json!({"allowed": false}),
     })
 }
 
-fn attributes(spec: &Value, errors: &mut Vec<FieldError>) -> Option<Attributes> {
+fn parse_attributes(spec: &Value, errors: &mut Vec<FieldError>) -> Option<Attributes> {
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     match (resource.is_object(), path.is_object()) {
@@ -92,18 +90,18 @@ fn attributes(spec: &Value, errors: &mut Vec<FieldError>) -> Option<Attributes> 
         })),
         (false, true) => Some(Attributes::Path { verb: text(&path["verb"]), path: text(&path["path"]) }),
         (true, true) => {
-            let why = "cannot be specified in combination with resourceAttributes";
-            errors.push(FieldError::invalid("spec.nonResourceAttributes", path.clone(), why));
+            let detail = "cannot be specified in combination with resourceAttributes";
+            errors.push(FieldError::invalid("spec.nonResourceAttributes", path.clone(), detail));
             None
         }
         (false, false) => {
-            let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-            errors.push(FieldError::invalid("spec.resourceAttributes", Value::Null, why));
+            let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+            errors.push(FieldError::invalid("spec.resourceAttributes", Value::Null, detail));
             None
         }
     }
 }
 
-fn invalid(kind: &str, errors: Vec<FieldError>) -> Failure {
-    Status::invalid_of("authorization.k8s.io", kind, "", errors).into()
+fn invalid(kind: &str, errors: Vec<FieldError>) -> ApiError {
+    Status::invalid_for_kind("authorization.k8s.io", kind, "", errors).into()
 }

@@ -1,23 +1,23 @@
-//! Everything that the caller may do in a namespace (`selfsubjectrulesreviews`).
+//! Serves `selfsubjectrulesreviews`, which list the caller's permissions in a namespace.
 //!
-//! In: a namespace. Out: rules. Never: a claim to be complete for node agents, whose rights depend on the Pods they have.
+//! For node agents the list is marked incomplete, because their permissions depend on their Pods.
 
 use piecework_api::status::Status;
 use piecework_json::{Value, json};
 
 use crate::{
     authz::{self, Rule},
-    error::Outcome,
+    error::ApiResult,
     handlers::Exchange,
     identity::node_name,
 };
 
-pub(super) async fn of(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
+pub(super) async fn review_rules(exchange: &Exchange<'_>, review: &Value) -> ApiResult<Value> {
     let namespace = review["spec"]["namespace"].as_str().unwrap_or("");
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request").into());
     }
-    let rules = authz::rules_of(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
+    let rules = authz::rules_for(&exchange.state.authorizer, &exchange.request.caller, namespace).await?;
     let (paths, resources): (Vec<Rule>, Vec<Rule>) = rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
     let mut status = json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if node_name(&exchange.request.caller).is_some() {

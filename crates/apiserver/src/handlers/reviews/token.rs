@@ -1,18 +1,16 @@
-//! Who a token belongs to (`tokenreviews`).
-//!
-//! In: a token and the audiences that are meant. Out: the user behind it, or why there is none. Never: an error for a token that does not
-//! hold.
+//! Serves `tokenreviews`. An invalid token is reported in the review's status rather than as an
+//! HTTP error.
 
 use piecework_api::status::Status;
 use piecework_json::{Value, json};
 
 use crate::{
     authn::{self, tokens},
-    error::Outcome,
+    error::ApiResult,
     handlers::Exchange,
 };
 
-pub(super) async fn token(exchange: &Exchange<'_>, review: &Value) -> Outcome<Value> {
+pub(super) async fn review_token(exchange: &Exchange<'_>, review: &Value) -> ApiResult<Value> {
     let token = review["spec"]["token"].as_str().unwrap_or("");
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication").into());
@@ -22,8 +20,8 @@ pub(super) async fn token(exchange: &Exchange<'_>, review: &Value) -> Outcome<Va
     if audiences.is_empty() {
         audiences.push(tokens::ISSUER.to_owned());
     }
-    Ok(match authn::of_token(&exchange.state.authenticator, token, &audiences).await? {
+    Ok(match authn::authenticate_token(&exchange.state.authenticator, token, &audiences).await? {
         Ok((identity, audiences)) => json!({"authenticated": true, "user": identity.user_info(), "audiences": audiences}),
-        Err(why) => json!({"user": {}, "error": why}),
+        Err(reason) => json!({"user": {}, "error": reason}),
     })
 }

@@ -1,6 +1,4 @@
-//! `pods/binding` and POST of `bindings` (spec/api.md 6.11).
-//!
-//! In: a Binding. Out: the Pod assigned to a node, once. Never: a Pod moved from one node to another.
+//! Serves `pods/binding` and POST of `bindings` (spec/api.md 6.11). A Pod can be bound only once.
 
 use axum::body::Body;
 use piecework_api::{
@@ -15,8 +13,8 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
     admission::topology_labels,
-    codec::{body, response::Answer},
-    error::Outcome,
+    codec::{body, response::ApiResponse},
+    error::ApiResult,
     handlers::{Exchange, HandlerState, write_options},
     registry::{
         create,
@@ -25,28 +23,28 @@ use crate::{
     storage::keys,
 };
 
-pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&str>, content: Body) -> Outcome<Answer> {
-    let options = write_options::read(&exchange.request.query, "CreateOptions")?;
-    let bytes = exchange.throttle.read(content).await?;
+pub(crate) async fn bind(exchange: &Exchange<'_>, namespace: &str, pod: Option<&str>, content: Body) -> ApiResult<ApiResponse> {
+    let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
+    let bytes = exchange.throttle.read_body(content).await?;
     let (binding, _) = body::parse(&exchange.request.headers, &bytes)?;
     let binding = decode::by_definition("io.k8s.api.core.v1.Binding", binding, FieldValidation::Ignore)?;
-    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::error::Failure::PageNotFound) };
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(crate::error::ApiError::PageNotFound) };
     let name = match (pod, meta::name(&binding)) {
         (Some(pod), "") => pod,
-        (Some(pod), written) => {
-            create::check_name(written, pod)?;
+        (Some(pod), body_name) => {
+            create::check_name(body_name, pod)?;
             pod
         }
-        (None, written) => written,
+        (None, body_name) => body_name,
     };
     create::check_namespace(kind, Some(namespace), &binding)?;
-    let target = target(name, &binding)?;
+    let target = parse_target(name, &binding)?;
     assign(exchange.state, kind, namespace, name, target, &binding, options.dry_run).await?;
     let status = piecework_json::to_value(Status::ok(201)).map_err(|error| Status::internal(error.to_string()))?;
-    Ok(Answer::created(status))
+    Ok(ApiResponse::created(status))
 }
 
-fn target<'a>(name: &str, binding: &'a Value) -> Outcome<&'a str> {
+fn parse_target<'a>(name: &str, binding: &'a Value) -> ApiResult<&'a str> {
     let target = &binding["target"];
     let mut errors = Vec::new();
     if !matches!(target["kind"].as_str(), None | Some("" | "Node")) {
@@ -56,39 +54,39 @@ fn target<'a>(name: &str, binding: &'a Value) -> Outcome<&'a str> {
     if node.is_empty() {
         errors.push(FieldError::required("target.name", ""));
     }
-    if errors.is_empty() { Ok(node) } else { Err(Status::invalid_of("", "Binding", name, errors).into()) }
+    if errors.is_empty() { Ok(node) } else { Err(Status::invalid_for_kind("", "Binding", name, errors).into()) }
 }
 
-async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> Outcome<()> {
+async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, node: &str, binding: &Value, dry_run: bool) -> ApiResult<()> {
     let key = keys::object(kind, Some(namespace), name);
-    // Asked together: with etcd each question is a round trip.
-    let (found, labels) = tokio::join!(state.storage.store.get(&key), topology_labels::of(&state.storage, node));
+    // Run both reads concurrently, since each is a round trip with etcd.
+    let (found, labels) = tokio::join!(state.storage.store.get(&key), topology_labels::for_node(&state.storage, node));
     let (mut entry, labels) = (found?.0, labels?);
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let stored = state.storage.decoded.get(kind, &current)?;
         let mut pod = stored.object.clone();
         update::check_uid(kind, name, meta::uid(binding), meta::uid(&pod))?;
-        if let Some(why) = refusal(&pod) {
-            return Err(Status::conflict(kind, name, &why).into());
+        if let Some(reason) = binding_conflict(&pod) {
+            return Err(Status::conflict(kind, name, &reason).into());
         }
         set_node(&mut pod, node, binding, &state.storage.time());
-        let adds = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
-        let errors = if adds { validation::bound(&pod, &stored.object) } else { Vec::new() };
+        let adds_metadata = ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
+        let errors = if adds_metadata { validation::binding_update(&pod, &stored.object) } else { Vec::new() };
         if !errors.is_empty() {
-            return Err(Status::invalid_of("", "Binding", name, errors).into());
+            return Err(Status::invalid_for_kind("", "Binding", name, errors).into());
         }
         topology_labels::copy(&labels, &mut pod);
         let value = keys::encode(&pod);
-        let value = if adds { keys::within_limit(value, current.value.len())? } else { value };
+        let value = if adds_metadata { keys::check_size(value, current.value.len())? } else { value };
         if dry_run {
             return Ok(());
         }
         let op = Op::Put { key: key.as_str().into(), expect: Expect::Revision(current.mod_revision), value: value.clone() };
-        let announced = state.storage.decoded.announce(kind, &value, pod);
+        let pending = state.storage.decoded.begin_write(kind, &value, pod);
         match state.storage.store.commit(Transaction { ops: vec![op], relaxed: false }).await {
             Ok(committed) => {
-                announced.stored(&key, committed.revision);
+                pending.confirm(&key, committed.revision);
                 return Ok(());
             }
             Err(StoreError::Conflict { actual, .. }) => entry = actual,
@@ -98,11 +96,11 @@ async fn assign(state: &HandlerState, kind: &Kind, namespace: &str, name: &str, 
     Err(Status::object_modified(kind, name).into())
 }
 
-/// Why this Pod cannot be bound.
-fn refusal(pod: &Value) -> Option<String> {
+/// Returns the reason the Pod cannot be bound, if any.
+fn binding_conflict(pod: &Value) -> Option<String> {
     let name = meta::name(pod);
     let assigned = pod["spec"]["nodeName"].as_str().unwrap_or("");
-    if meta::deleting(pod) {
+    if meta::is_deleting(pod) {
         Some(format!("pod {name} is being deleted, cannot be assigned to a host"))
     } else if !assigned.is_empty() {
         Some(format!("pod {name} is already assigned to node {assigned:?}"))

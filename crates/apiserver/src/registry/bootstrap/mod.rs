@@ -1,8 +1,9 @@
-//! Objects that exist at start (spec/api.md 10).
+//! Creates the default objects at startup (spec/api.md 10).
 //!
-//! In: the store. Out: the standard namespaces, and in every namespace the ServiceAccount `default` and ConfigMap `kube-root-ca.crt`.
-//! Never: a change to an object that is there already, except for the CA's own certificate; an end of the start because the API refuses one
-//! of them (a full quota, an immutable ConfigMap): what is missing is tried again later.
+//! These include the standard namespaces and, in every namespace, the `default` ServiceAccount and
+//! the `kube-root-ca.crt` ConfigMap. Existing objects are left alone, except to update the CA
+//! certificate. A rejected write, for example due to a full quota or an immutable ConfigMap, does
+//! not fail startup and is retried later.
 
 pub(crate) mod restore;
 pub(crate) mod roles;
@@ -18,37 +19,37 @@ use piecework_json::{Value, json};
 
 use super::{
     Registry, create,
-    update::{self, Write},
+    update::{self, WriteRequest},
 };
 use crate::{
     admission::{
         namespace_lifecycle,
-        service_account::{ACCOUNT, ROOT_CA},
+        service_account::{DEFAULT_ACCOUNT, ROOT_CA},
     },
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     identity::Identity,
     request::subresource::Part,
     storage::{keys, list_options::ListOptions, scan},
 };
 
-const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", NODE_LEASES];
-/// Where nodes show that they live. The only one of these that can be deleted.
-pub(crate) const NODE_LEASES: &str = "kube-node-lease";
+const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", NODE_LEASE_NAMESPACE];
+/// The namespace of node heartbeats. It is the only standard namespace that can be deleted.
+pub(crate) const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 const DESCRIPTION: &str = "kubernetes.io/description";
-/// Upstream's words.
+/// Matches upstream.
 const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the \
      internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters.";
 /// The Service in front of the API server, in `default`.
 pub(crate) const API_SERVER: &str = "kubernetes";
 
-/// Creates what is missing.
-pub(crate) async fn at_start(registry: &Registry) -> Outcome<()> {
-    standard_namespaces(registry).await?;
-    priority_classes(registry).await?;
-    come_back(registry).await
+/// Creates any missing default objects.
+pub(crate) async fn initialize(registry: &Registry) -> ApiResult<()> {
+    ensure_namespaces(registry).await?;
+    ensure_priority_classes(registry).await?;
+    restore_defaults(registry).await
 }
 
-async fn standard_namespaces(registry: &Registry) -> Outcome<()> {
+async fn ensure_namespaces(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = namespace_lifecycle::kind() else { return Ok(()) };
     for name in NAMESPACES {
         let object =
@@ -58,7 +59,7 @@ async fn standard_namespaces(registry: &Registry) -> Outcome<()> {
     Ok(())
 }
 
-async fn priority_classes(registry: &Registry) -> Outcome<()> {
+async fn ensure_priority_classes(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("scheduling.k8s.io/v1", "PriorityClass") else { return Ok(()) };
     for (name, value, description) in priority::SYSTEM_CLASSES {
         let object = json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value,
@@ -68,55 +69,56 @@ async fn priority_classes(registry: &Registry) -> Outcome<()> {
     Ok(())
 }
 
-/// Where an API server listens that does not say.
+/// The port assumed if the advertised address has none.
 const DEFAULT_PORT: u16 = 6443;
 
-/// Service `default/kubernetes`: how Pods find the API server. Its endpoints are kept by whoever knows under which address Pods reach this
-/// process.
-pub(crate) async fn api_server_service(registry: &Registry) -> Outcome<()> {
+/// Creates the `default/kubernetes` Service, through which Pods reach the API server. Its endpoints
+/// are maintained elsewhere, where the Pod-facing address is known.
+pub(crate) async fn ensure_api_service(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("v1", "Service") else { return Ok(()) };
     let port = registry.cluster.advertise.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or(DEFAULT_PORT);
     let object = json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": API_SERVER, "namespace": "default", "labels": {"component": "apiserver", "provider": "kubernetes"}},
-        "spec": {"clusterIP": cluster_ip::of_api_server().to_string(), "type": "ClusterIP",
+        "spec": {"clusterIP": cluster_ip::api_server_address().to_string(), "type": "ClusterIP",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": port}]},
     });
     ensure(registry, kind, Some("default"), object).await
 }
 
-/// What is made again whenever it is missing.
-pub(crate) async fn come_back(registry: &Registry) -> Outcome<()> {
-    standard_namespaces(registry).await?;
-    api_server_service(registry).await?;
+/// Recreates the default objects that must always exist.
+pub(crate) async fn restore_defaults(registry: &Registry) -> ApiResult<()> {
+    ensure_namespaces(registry).await?;
+    ensure_api_service(registry).await?;
     add_default_objects_everywhere(registry).await
 }
 
 /// Creates the standard objects of all namespaces.
-pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> Outcome<()> {
+pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = namespace_lifecycle::kind() else { return Ok(()) };
-    let mut all = Vec::new();
-    scan::visit(&registry.storage, kind, None, &ListOptions::default(), &mut |found| found.object().map(|object| all.push(object))).await?;
-    for namespace in all.iter().filter(|namespace| !meta::deleting(namespace)) {
+    let mut namespaces = Vec::new();
+    scan::visit(&registry.storage, kind, None, &ListOptions::default(), &mut |item| item.into_object().map(|object| namespaces.push(object))).await?;
+    for namespace in namespaces.iter().filter(|namespace| !meta::is_deleting(namespace)) {
         add_default_objects(registry, meta::name(namespace)).await?;
     }
     Ok(())
 }
 
 /// Creates the standard objects of one namespace.
-pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) -> Outcome<()> {
+pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) -> ApiResult<()> {
     if let Some(kind) = kinds::by_kind("v1", "ServiceAccount") {
-        let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": ACCOUNT, "namespace": namespace}});
+        let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace}});
         ensure(registry, kind, Some(namespace), object).await?;
     }
     if let (Some(kind), Some(pem)) = (kinds::by_kind("v1", "ConfigMap"), registry.cluster.root_ca.get()) {
-        root_ca(registry, kind, namespace, pem).await?;
+        ensure_root_ca(registry, kind, namespace, pem).await?;
     }
     Ok(())
 }
 
-/// What everybody may know of the cluster: its CA and an address. The controllers add signatures.
-pub(crate) async fn cluster_info(registry: &Registry, ca_pem: &str) -> Outcome<()> {
+/// Publishes the CA and server address in the public `cluster-info` ConfigMap. The controllers add
+/// signatures.
+pub(crate) async fn publish_cluster_info(registry: &Registry, ca_pem: &str) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("v1", "ConfigMap") else { return Ok(()) };
     let ca = STANDARD.encode(ca_pem);
     let kubeconfig = format!(
@@ -130,7 +132,7 @@ pub(crate) async fn cluster_info(registry: &Registry, ca_pem: &str) -> Outcome<(
     });
     ensure(registry, kind, Some(namespace), object).await?;
     repair(registry, kind, namespace, name, |config| {
-        // Of several servers any address will do.
+        // With several servers, any of their addresses is acceptable.
         if !config["data"][bootstrap_token::KUBECONFIG].as_str().is_some_and(|text| text.contains(&ca)) {
             config["data"][bootstrap_token::KUBECONFIG] = json!(kubeconfig);
         }
@@ -138,14 +140,14 @@ pub(crate) async fn cluster_info(registry: &Registry, ca_pem: &str) -> Outcome<(
     .await
 }
 
-/// Whether the ConfigMap holds the certificate, nothing else, and says what it is for.
+/// Returns whether the ConfigMap contains exactly this certificate and has a description.
 pub(crate) fn is_root_ca(object: &Value, pem: &str) -> bool {
     let described = object["metadata"]["annotations"][DESCRIPTION].as_str().is_some_and(|text| !text.is_empty());
     described && object["data"] == json!({"ca.crt": pem})
 }
 
-/// The CA certificate for Pods; replaced when the CA is another one now.
-async fn root_ca(registry: &Registry, kind: &'static Kind, namespace: &str, pem: &str) -> Outcome<()> {
+/// Publishes the CA certificate for Pods, replacing an outdated one.
+async fn ensure_root_ca(registry: &Registry, kind: &'static Kind, namespace: &str, pem: &str) -> ApiResult<()> {
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": ROOT_CA, "namespace": namespace, "annotations": {
@@ -163,41 +165,41 @@ async fn root_ca(registry: &Registry, kind: &'static Kind, namespace: &str, pem:
     .await
 }
 
-/// Changes an object that is there.
-async fn repair(registry: &Registry, kind: &'static Kind, namespace: &str, name: &str, change: impl Fn(&mut Value)) -> Outcome<()> {
-    let by = Identity::server();
-    let write = Write { kind, namespace: Some(namespace), name, part: Part::Main, dry_run: false, by: &by };
-    let written = update::apply(registry, &write, |old| {
+/// Applies `change` to an existing object.
+async fn repair(registry: &Registry, kind: &'static Kind, namespace: &str, name: &str, change: impl Fn(&mut Value)) -> ApiResult<()> {
+    let caller = Identity::server();
+    let write = WriteRequest { kind, namespace: Some(namespace), name, part: Part::Main, dry_run: false, caller: &caller };
+    let result = update::apply(registry, &write, |old| {
         let mut new = old.clone();
         change(&mut new);
         Ok((new, Vec::new()))
     })
     .await;
-    unless_refused(written.map(drop), &format!("{namespace}/{name}"))
+    ignore_rejection(result.map(drop), &format!("{namespace}/{name}"))
 }
 
-async fn ensure(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: Value) -> Outcome<()> {
+async fn ensure(registry: &Registry, kind: &'static Kind, namespace: Option<&str>, object: Value) -> ApiResult<()> {
     let name = meta::name(&object).to_owned();
-    // A quota would count it once more.
+    // Check first, or quota admission would count the existing object twice.
     if registry.storage.store.get(&keys::object(kind, namespace, &name)).await?.0.is_some() {
         return Ok(());
     }
     match create::insert(registry, &Identity::server(), kind, namespace, object, false).await {
-        Err(Failure::Status(status)) if status.reason == "AlreadyExists" => Ok(()),
-        // A namespace that began to go meanwhile, or is gone, needs nothing any more.
-        Err(Failure::Status(status)) if status.has_cause("NamespaceTerminating") => Ok(()),
-        made => unless_refused(made.map(drop), &format!("{}/{name}", namespace.unwrap_or_default())),
+        Err(ApiError::Status(status)) if status.reason == "AlreadyExists" => Ok(()),
+        // A terminating namespace needs no default objects.
+        Err(ApiError::Status(status)) if status.has_cause("NamespaceTerminating") => Ok(()),
+        result => ignore_rejection(result.map(drop), &format!("{}/{name}", namespace.unwrap_or_default())),
     }
 }
 
-/// Only a store that fails is an error: nobody who may write in a namespace can keep the server from starting.
-fn unless_refused(done: Outcome<()>, place: &str) -> Outcome<()> {
-    match done {
-        Err(Failure::Status(status)) if status.code == 404 => Ok(()),
-        Err(Failure::Status(status)) if status.code < 500 => {
-            tracing::warn!("{place} is not as the server makes it: {}", status.message);
+/// Ignores client errors, so that a user with write access to a namespace cannot prevent startup.
+fn ignore_rejection(result: ApiResult<()>, name: &str) -> ApiResult<()> {
+    match result {
+        Err(ApiError::Status(status)) if status.code == 404 => Ok(()),
+        Err(ApiError::Status(status)) if status.code < 500 => {
+            tracing::warn!("failed to create or repair default object {name}: {}", status.message);
             Ok(())
         }
-        done => done,
+        result => result,
     }
 }

@@ -1,8 +1,9 @@
-//! What every namespace has comes back: the ServiceAccount `default` when it was deleted, the ConfigMap `kube-root-ca.crt` when it was
-//! deleted or changed (upstream: controllers of their own). So do the Service `default/kubernetes` and the namespace of the nodes' Leases.
+//! Restores default objects that are deleted or modified, which upstream does in separate
+//! controllers.
 //!
-//! In: the store's changes of these kinds, and a timer for what the API refused. Out: what `bootstrap` makes at start, again. Never: an
-//! object in a namespace that is going.
+//! This covers each namespace's `default` ServiceAccount and `kube-root-ca.crt` ConfigMap, the
+//! `default/kubernetes` Service and the node Lease namespace. Watches trigger the restore, and a
+//! timer retries rejected writes. Terminating namespaces are skipped.
 
 use std::{
     sync::{Arc, Weak},
@@ -14,14 +15,15 @@ use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{
     admission::{namespace_lifecycle, service_account},
-    error::Outcome,
+    error::ApiResult,
     registry::{Registry, bootstrap},
     storage::keys,
 };
 
-/// Pause before the store is watched again after a watch ended.
+/// Delay before restarting a watch that ended.
 pub const DEFAULT_OBJECTS_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// How often all of them are looked at although nothing happens: a quota that refused one of them may have room now.
+/// Interval between full checks of the default objects, in case a quota that rejected one now has
+/// capacity.
 pub const DEFAULT_OBJECTS_PERIOD: Duration = Duration::from_secs(60);
 
 /// An object that is restored when it disappears.
@@ -33,33 +35,34 @@ enum DefaultObject {
     NodeLeaseNamespace,
 }
 
-/// Runs until the server is dropped. What goes after this has returned is seen.
+/// Starts tasks that run until the server is dropped. They observe every deletion after this
+/// returns.
 pub(crate) async fn start(registry: &Arc<Registry>) {
     for (target, kind, name) in [
         (DefaultObject::RootCa, "ConfigMap", service_account::ROOT_CA),
-        (DefaultObject::ServiceAccount, "ServiceAccount", service_account::ACCOUNT),
+        (DefaultObject::ServiceAccount, "ServiceAccount", service_account::DEFAULT_ACCOUNT),
         (DefaultObject::ApiService, "Service", bootstrap::API_SERVER),
-        (DefaultObject::NodeLeaseNamespace, "Namespace", bootstrap::NODE_LEASES),
+        (DefaultObject::NodeLeaseNamespace, "Namespace", bootstrap::NODE_LEASE_NAMESPACE),
     ] {
         if let Some(kind) = kinds::by_kind("v1", kind) {
-            let watch = begin(registry, kind).await;
+            let watch = start_watch(registry, kind).await;
             tokio::spawn(follow(Arc::downgrade(registry), target, kind, name, watch));
         }
     }
-    tokio::spawn(look_regularly(Arc::downgrade(registry)));
+    tokio::spawn(resync_periodically(Arc::downgrade(registry)));
 }
 
-async fn look_regularly(registry: Weak<Registry>) {
+async fn resync_periodically(registry: Weak<Registry>) {
     loop {
         tokio::time::sleep(DEFAULT_OBJECTS_PERIOD).await;
         let Some(registry) = registry.upgrade() else { return };
-        come_back(&registry).await;
+        restore_all(&registry).await;
     }
 }
 
-async fn come_back(registry: &Arc<Registry>) {
-    if let Err(error) = bootstrap::come_back(registry).await {
-        tracing::warn!(%error, "restoring what every namespace has");
+async fn restore_all(registry: &Arc<Registry>) {
+    if let Err(error) = bootstrap::restore_defaults(registry).await {
+        tracing::warn!(%error, "failed to restore the default objects");
     }
 }
 
@@ -76,38 +79,38 @@ async fn follow(
                 let Some(registry) = registry.upgrade() else { return };
                 for change in changes.iter() {
                     if let Err(error) = restore(&registry, target, kind, name, change).await {
-                        tracing::warn!(%error, key = &*change.key, "restoring what every namespace has");
+                        tracing::warn!(%error, key = &*change.key, "failed to restore a default object");
                     }
                 }
             }
         }
         tokio::time::sleep(DEFAULT_OBJECTS_RETRY_DELAY).await;
         let Some(registry) = registry.upgrade() else { return };
-        watch = begin(&registry, kind).await;
-        // Nobody saw what went meanwhile.
+        watch = start_watch(&registry, kind).await;
+        // Deletions may have been missed while the watch was down.
         if watch.is_ok() {
-            come_back(&registry).await;
+            restore_all(&registry).await;
         }
     }
 }
 
-async fn begin(registry: &Registry, kind: &Kind) -> Result<Watch, StoreError> {
-    let now = registry.storage.store.revision().await?;
-    registry.storage.store.watch(&keys::collection(kind, None), now).await
+async fn start_watch(registry: &Registry, kind: &Kind) -> Result<Watch, StoreError> {
+    let revision = registry.storage.store.revision().await?;
+    registry.storage.store.watch(&keys::collection(kind, None), revision).await
 }
 
-async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: &str, change: &Change) -> Outcome<()> {
+async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: &str, change: &Change) -> ApiResult<()> {
     let prefix = keys::collection(kind, None);
-    let place = change.key.strip_prefix(prefix.as_str());
+    let relative_key = change.key.strip_prefix(prefix.as_str());
     if target == DefaultObject::NodeLeaseNamespace {
-        let gone = change.entry.is_none() && place == Some(name);
-        return if gone { bootstrap::come_back(registry).await } else { Ok(()) };
+        let is_deleted = change.entry.is_none() && relative_key == Some(name);
+        return if is_deleted { bootstrap::restore_defaults(registry).await } else { Ok(()) };
     }
-    let place = place.and_then(|place| place.split_once('/'));
-    let Some((namespace, _)) = place.filter(|(_, found)| *found == name) else { return Ok(()) };
+    let relative_key = relative_key.and_then(|relative_key| relative_key.split_once('/'));
+    let Some((namespace, _)) = relative_key.filter(|(_, found)| *found == name) else { return Ok(()) };
     if target == DefaultObject::ApiService {
-        let gone = change.entry.is_none() && namespace == "default";
-        return if gone { bootstrap::api_server_service(registry).await } else { Ok(()) };
+        let is_deleted = change.entry.is_none() && namespace == "default";
+        return if is_deleted { bootstrap::ensure_api_service(registry).await } else { Ok(()) };
     }
     let intact = match &change.entry {
         None => false,
@@ -117,8 +120,8 @@ async fn restore(registry: &Registry, target: DefaultObject, kind: &Kind, name: 
             registry.cluster.root_ca.get().is_none_or(|pem| bootstrap::is_root_ca(&object, pem))
         }
     };
-    // A namespace that is on its way out loses all that it has.
-    if intact || namespace_lifecycle::accepts_new(&registry.storage, kind, name, namespace).await.is_err() {
+    // Do not restore objects in a terminating namespace.
+    if intact || namespace_lifecycle::check_active(&registry.storage, kind, name, namespace).await.is_err() {
         return Ok(());
     }
     bootstrap::add_default_objects(registry, namespace).await

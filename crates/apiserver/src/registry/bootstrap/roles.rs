@@ -1,8 +1,7 @@
-//! Puts the default roles and bindings into the store at start.
+//! Reconciles the default roles and bindings at startup.
 //!
-//! In: the store. Out: what is missing created, in one transaction; rules and subjects that went missing put back where the object still
-//! says so.
-//! Never: a rule or subject taken away; a write when nothing is missing.
+//! One transaction creates missing objects and adds missing rules and subjects to those annotated
+//! for auto-update. Nothing is ever removed.
 
 use std::collections::BTreeMap;
 
@@ -12,44 +11,45 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use crate::{
     authz::{control_plane_roles, default_roles, rbac::PREFIX},
-    error::{Failure, Outcome},
+    error::{ApiError, ApiResult},
     registry::{Registry, create, update::MAX_WRITE_RETRIES},
     storage::keys,
 };
 
-pub(crate) async fn seed(registry: &Registry) -> Outcome<()> {
-    let mut wanted = default_roles::cluster_roles();
-    sum_up(&mut wanted);
-    wanted.extend(default_roles::cluster_role_bindings());
-    wanted.extend(default_roles::in_namespaces());
-    wanted.extend(control_plane_roles::namespaced_roles());
-    wanted.extend(control_plane_roles::bindings());
+pub(crate) async fn seed(registry: &Registry) -> ApiResult<()> {
+    let mut desired = default_roles::cluster_roles();
+    aggregate(&mut desired);
+    desired.extend(default_roles::cluster_role_bindings());
+    desired.extend(default_roles::namespaced_objects());
+    desired.extend(control_plane_roles::namespaced_roles());
+    desired.extend(control_plane_roles::bindings());
     for _ in 0..=MAX_WRITE_RETRIES {
-        let mut known: BTreeMap<String, (Revision, Value)> = BTreeMap::new();
+        let mut stored: BTreeMap<String, (Revision, Value)> = BTreeMap::new();
         for entry in &registry.storage.store.list(PREFIX, None, 0, None).await?.entries {
             if let Ok(object) = serde_json::from_slice(&entry.value) {
-                known.insert(entry.key.to_string(), (entry.mod_revision, object));
+                stored.insert(entry.key.to_string(), (entry.mod_revision, object));
             }
         }
         let mut ops = Vec::new();
-        for object in &wanted {
-            ops.extend(missing(registry, object.clone(), &known)?);
+        for object in &desired {
+            ops.extend(reconcile_op(registry, object.clone(), &stored)?);
         }
         if ops.is_empty() {
             return Ok(());
         }
         match registry.storage.store.commit(Transaction { ops, relaxed: false }).await {
             Ok(_) => return Ok(()),
-            // Another server starts at the same time, or somebody changes a role.
+            // Another server is starting, or a role was modified concurrently.
             Err(StoreError::Conflict { .. }) => {}
             Err(error) => return Err(error.into()),
         }
     }
-    Err(Status::internal("the default roles conflict with what is stored, again and again").into())
+    Err(Status::internal("failed to store the default roles: too many conflicts").into())
 }
 
-/// Sums hold from the first moment, also where no controller runs. Sums are summed up too, so until nothing changes.
-fn sum_up(roles: &mut [Value]) {
+/// Fills in aggregated roles, so that they work before or without the controller. Aggregation
+/// nests, so this iterates to a fixed point.
+fn aggregate(roles: &mut [Value]) {
     loop {
         let before = roles.to_vec();
         for role in roles.iter_mut() {
@@ -63,30 +63,30 @@ fn sum_up(roles: &mut [Value]) {
     }
 }
 
-fn missing(registry: &Registry, mut wanted: Value, known: &BTreeMap<String, (Revision, Value)>) -> Outcome<Option<Op>> {
-    let kind = wanted["kind"].as_str().unwrap_or_default();
-    let Some(kind) = kinds::by_kind("rbac.authorization.k8s.io/v1", kind) else { return Err(Failure::PageNotFound) };
-    let namespace = kind.namespaced().then(|| meta::namespace(&wanted).to_owned());
-    let key = keys::object(kind, namespace.as_deref(), meta::name(&wanted));
-    let Some((revision, found)) = known.get(&key) else {
-        create::complete(registry, kind, namespace.as_deref(), &mut wanted)?;
-        return Ok(Some(Op::Put { key: key.into(), expect: Expect::Absent, value: keys::encode(&wanted) }));
+fn reconcile_op(registry: &Registry, mut desired: Value, stored: &BTreeMap<String, (Revision, Value)>) -> ApiResult<Option<Op>> {
+    let kind = desired["kind"].as_str().unwrap_or_default();
+    let Some(kind) = kinds::by_kind("rbac.authorization.k8s.io/v1", kind) else { return Err(ApiError::PageNotFound) };
+    let namespace = kind.namespaced().then(|| meta::namespace(&desired).to_owned());
+    let key = keys::object(kind, namespace.as_deref(), meta::name(&desired));
+    let Some((revision, current)) = stored.get(&key) else {
+        create::prepare_internal(registry, kind, namespace.as_deref(), &mut desired)?;
+        return Ok(Some(Op::Put { key: key.into(), expect: Expect::Absent, value: keys::encode(&desired) }));
     };
-    if found["metadata"]["annotations"][default_roles::AUTO_UPDATE] != "true" {
+    if current["metadata"]["annotations"][default_roles::AUTO_UPDATE] != "true" {
         return Ok(None);
     }
-    let mut repaired = found.clone();
-    // A sum's rules are the aggregation's business.
-    let lists: &[&str] = if found["aggregationRule"].is_object() { &[] } else { &["rules", "subjects"] };
+    let mut repaired = current.clone();
+    // The aggregation controller owns an aggregated role's rules.
+    let lists: &[&str] = if current["aggregationRule"].is_object() { &[] } else { &["rules", "subjects"] };
     for field in lists {
-        let mut items = found[*field].as_array().cloned().unwrap_or_default();
-        let lost: Vec<Value> = wanted[*field].as_array().into_iter().flatten().filter(|item| !items.contains(item)).cloned().collect();
-        if !lost.is_empty() {
-            items.extend(lost);
+        let mut items = current[*field].as_array().cloned().unwrap_or_default();
+        let missing: Vec<Value> = desired[*field].as_array().into_iter().flatten().filter(|item| !items.contains(item)).cloned().collect();
+        if !missing.is_empty() {
+            items.extend(missing);
             repaired[*field] = json!(items);
         }
     }
-    if repaired == *found {
+    if repaired == *current {
         return Ok(None);
     }
     Ok(Some(Op::Put { key: key.into(), expect: Expect::Revision(*revision), value: keys::encode(&repaired) }))
@@ -114,8 +114,8 @@ mod tests {
         let before = registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries;
         let delete = |entry: &Entry| Op::Delete { key: entry.key.clone(), expect: Expect::Revision(entry.mod_revision) };
         registry.storage.store.commit(Transaction { ops: before.iter().map(delete).collect(), relaxed: false }).await.unwrap();
-        let (one, other) = tokio::join!(seed(registry), seed(registry));
-        assert!(one.is_ok() && other.is_ok(), "{one:?} {other:?}");
+        let (first, second) = tokio::join!(seed(registry), seed(registry));
+        assert!(first.is_ok() && second.is_ok(), "{first:?} {second:?}");
         assert_eq!(registry.storage.store.list(PREFIX, None, 0, None).await.unwrap().entries.len(), before.len());
     }
 }

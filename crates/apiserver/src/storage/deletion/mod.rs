@@ -1,7 +1,7 @@
-//! What a DELETE does to an object (spec/api.md 6.6): grace periods, finalizers, cascade policies. Pure.
+//! Decides the effect of a DELETE from grace periods, finalizers and the propagation policy
+//! (spec/api.md 6.6).
 //!
-//! In: kind, stored object, options, now. Out: remove, store this, or keep as it is. Never: I/O; an object that still has finalizers
-//! removed.
+//! The functions are pure. An object is removed only when it has no finalizers left.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use piecework_json::{Value, json};
 
 use crate::strategy::KindStrategy;
 
-/// Objects of a collection that are deleted at the same time, and so share a sync.
-pub const DELETIONS_AT_ONCE: usize = 32;
+/// Objects of a collection that are deleted concurrently, so that they share an fsync.
+pub const MAX_CONCURRENT_DELETIONS: usize = 32;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DeleteOptions {
     pub(crate) grace_period_seconds: Option<i64>,
     pub(crate) propagation: Option<Propagation>,
-    /// The old form: true is Orphan, false Background.
+    /// The legacy option: true means Orphan and false means Background.
     pub(crate) orphan_dependents: Option<bool>,
     pub(crate) uid: Option<String>,
     pub(crate) resource_version: Option<String>,
@@ -31,38 +31,39 @@ pub(crate) struct DeleteOptions {
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-/// Longest grace period that is honoured, in seconds: beyond it, times leave the range that clients can print.
+/// Maximum grace period in seconds. Longer ones produce timestamps that clients cannot format.
 pub const MAX_GRACE_SECONDS: i64 = 100 * 365 * 24 * 3600;
 
 /// Outcome of a DELETE for one object.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Plan {
-    /// Gone at once.
+    /// Remove the object immediately.
     Remove,
-    /// Marked as being deleted; somebody else finishes.
+    /// Store the object marked for deletion. A controller or node agent completes it.
     Store(Value),
     /// Already being deleted, and nothing in the options changes that.
     Keep,
 }
 
-/// Decides. The second value holds warnings for the client.
+/// Returns the effect of a DELETE and any warnings for the client.
 pub(crate) fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Timestamp) -> (Plan, Vec<String>) {
-    let deleting = meta::deleting(object);
-    let grace = if kind.graceful { options.grace_period_seconds.map(shortened) } else { None };
-    // While a grace period runs, a deletion that does not shorten it changes nothing, the finalizers neither.
-    let left = object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-    if deleting && kind.graceful && left > 0 && grace.is_none_or(|asked| asked >= left) {
+    let deleting = meta::is_deleting(object);
+    let grace = if kind.graceful { options.grace_period_seconds.map(clamp_grace_period) } else { None };
+    // During a grace period, a DELETE that does not shorten it changes nothing, not even the
+    // finalizers.
+    let current_grace = object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+    if deleting && kind.graceful && current_grace > 0 && grace.is_none_or(|requested| requested >= current_grace) {
         return (Plan::Keep, Vec::new());
     }
     let mut marked = object.clone();
     let warnings = set_policy_finalizer(kind, &mut marked, options);
     if !deleting {
-        let seconds = if kind.graceful { first_grace(object, grace) } else { 0 };
-        mark(kind, &mut marked, now, seconds);
+        let seconds = if kind.graceful { initial_grace_period(object, grace) } else { 0 };
+        mark_deleting(kind, &mut marked, now, seconds);
     } else if kind.graceful {
-        shorten(&mut marked, grace, now);
+        shorten_grace_period(&mut marked, grace, now);
     }
-    let plan = if complete(kind, &marked) {
+    let plan = if is_removable(kind, &marked) {
         Plan::Remove
     } else if marked == *object {
         Plan::Keep
@@ -72,43 +73,45 @@ pub(crate) fn plan(kind: &Kind, object: &Value, options: &DeleteOptions, now: Ti
     (plan, warnings)
 }
 
-/// Whether nothing holds an object that is being deleted any more: no finalizer and no running grace period.
-pub(crate) fn complete(kind: &Kind, object: &Value) -> bool {
-    let namespace_held =
+/// Returns whether a terminating object can be removed: it has no finalizers and no grace period
+/// left.
+pub(crate) fn is_removable(kind: &Kind, object: &Value) -> bool {
+    let has_spec_finalizers =
         KindStrategy::for_kind(kind).is_namespace && object["spec"]["finalizers"].as_array().is_some_and(|list| !list.is_empty());
-    meta::deleting(object)
+    meta::is_deleting(object)
         && meta::finalizers(object).is_empty()
         && object["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
-        && !namespace_held
+        && !has_spec_finalizers
 }
 
-/// Gives a Pod that went at once the mark that it never had: clients such as Airflow tell by it a deletion from the loss of a label.
+/// Adds a `deletionTimestamp` to a Pod that was removed immediately. Clients such as Airflow use it
+/// to tell a deletion from a label change.
 pub(crate) fn mark_removed(kind: &Kind, object: &mut Value, now: Timestamp) {
-    if kind.graceful && !meta::deleting(object) {
-        mark(kind, object, now, 0);
+    if kind.graceful && !meta::is_deleting(object) {
+        mark_deleting(kind, object, now, 0);
     }
 }
 
-/// Negative is one second, as upstream has it.
-fn shortened(seconds: i64) -> i64 {
+/// Caps a grace period. As upstream, a negative one becomes one second.
+fn clamp_grace_period(seconds: i64) -> i64 {
     if seconds < 0 { 1 } else { seconds.min(MAX_GRACE_SECONDS) }
 }
 
-/// The grace period of a first deletion: none for a Pod that runs nowhere or has ended.
-fn first_grace(pod: &Value, asked: Option<i64>) -> i64 {
+/// Returns the grace period of a first deletion. It is zero for an unscheduled or terminated Pod.
+fn initial_grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     let unscheduled = pod["spec"]["nodeName"].as_str().unwrap_or("").is_empty();
-    let ended = piecework_api::pod::says_ended(pod);
-    if unscheduled || ended {
+    let is_terminated = piecework_api::pod::is_terminal_json(pod);
+    if unscheduled || is_terminated {
         return 0;
     }
-    asked.unwrap_or_else(|| shortened(pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS)))
+    requested.unwrap_or_else(|| clamp_grace_period(pod["spec"]["terminationGracePeriodSeconds"].as_i64().unwrap_or(TERMINATION_GRACE_PERIOD_SECONDS)))
 }
 
-fn mark(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
-    let at = now.checked_add(Duration::from_secs(grace.unsigned_abs())).unwrap_or(now);
+fn mark_deleting(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
+    let deadline = now.checked_add(Duration::from_secs(grace.unsigned_abs())).unwrap_or(now);
     let generation = object["metadata"]["generation"].as_i64();
     let metadata = &mut object["metadata"];
-    metadata["deletionTimestamp"] = Value::from(strategy::time(at));
+    metadata["deletionTimestamp"] = Value::from(strategy::time(deadline));
     if KindStrategy::for_kind(kind).is_namespace {
         object["status"]["phase"] = json!("Terminating");
         return;
@@ -119,18 +122,19 @@ fn mark(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
     }
 }
 
-/// A later deletion may only shorten the grace period. If what it asks for is over already, whoever ends the Pod still gets a second.
-fn shorten(object: &mut Value, asked: Option<i64>, now: Timestamp) {
+/// Shortens the grace period. If a nonzero period has already elapsed, the node agent still gets
+/// one second.
+fn shorten_grace_period(object: &mut Value, requested: Option<i64>, now: Timestamp) {
     let metadata = &mut object["metadata"];
     let before = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
-    let Some(asked) = asked.filter(|asked| *asked < before) else { return };
-    let ends: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
-    let sooner = ends.and_then(|ends| ends.checked_sub(Duration::from_secs((before - asked).unsigned_abs())).ok());
-    if let Some(sooner) = sooner {
-        metadata["deletionTimestamp"] = Value::from(strategy::time(sooner.max(now)));
+    let Some(requested) = requested.filter(|requested| *requested < before) else { return };
+    let deadline: Option<Timestamp> = metadata["deletionTimestamp"].as_str().and_then(|text| text.parse().ok());
+    let new_deadline = deadline.and_then(|deadline| deadline.checked_sub(Duration::from_secs((before - requested).unsigned_abs())).ok());
+    if let Some(new_deadline) = new_deadline {
+        metadata["deletionTimestamp"] = Value::from(strategy::time(new_deadline.max(now)));
     }
-    let over = sooner.is_some_and(|sooner| sooner < now);
-    metadata["deletionGracePeriodSeconds"] = json!(if over { asked.min(1) } else { asked });
+    let has_elapsed = new_deadline.is_some_and(|new_deadline| new_deadline < now);
+    metadata["deletionGracePeriodSeconds"] = json!(if has_elapsed { requested.min(1) } else { requested });
 }
 
 fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions) -> Vec<String> {
@@ -145,7 +149,7 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
     let mut warnings = Vec::new();
     let policy = match explicit {
         Some(policy) => policy,
-        // A finalizer that is already there decides.
+        // An existing finalizer determines the policy.
         None if finalizers.iter().any(|f| f == ORPHAN || f == FOREGROUND) => return warnings,
         None => {
             if kind.default_propagation == Propagation::Orphan {
@@ -154,14 +158,14 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
             kind.default_propagation
         }
     };
-    let wanted = match policy {
+    let required = match policy {
         Propagation::Orphan => Some(ORPHAN),
         Propagation::Foreground => Some(FOREGROUND),
         Propagation::Background => None,
     };
-    finalizers.retain(|finalizer| (finalizer != ORPHAN && finalizer != FOREGROUND) || Some(finalizer.as_str()) == wanted);
-    if let Some(wanted) = wanted.filter(|wanted| !finalizers.iter().any(|finalizer| finalizer == wanted)) {
-        finalizers.push(wanted.to_owned());
+    finalizers.retain(|finalizer| (finalizer != ORPHAN && finalizer != FOREGROUND) || Some(finalizer.as_str()) == required);
+    if let Some(required) = required.filter(|required| !finalizers.iter().any(|finalizer| finalizer == required)) {
+        finalizers.push(required.to_owned());
     }
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         if finalizers.is_empty() {

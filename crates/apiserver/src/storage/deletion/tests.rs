@@ -1,4 +1,4 @@
-//! Cases of spec/api.md 6.6.
+//! Tests of the deletion rules in spec/api.md 6.6.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,15 +19,15 @@ fn pod(node: &str, phase: &str, finalizers: &[&str], deleting: Option<(&str, i64
     if !finalizers.is_empty() {
         pod["metadata"]["finalizers"] = json!(finalizers);
     }
-    if let Some((at, grace)) = deleting {
-        pod["metadata"]["deletionTimestamp"] = json!(at);
+    if let Some((timestamp, grace)) = deleting {
+        pod["metadata"]["deletionTimestamp"] = json!(timestamp);
         pod["metadata"]["deletionGracePeriodSeconds"] = json!(grace);
     }
     pod
 }
 
 /// "remove", "keep", or "TIMESTAMP GRACE".
-fn outcome(kind: &str, object: &Value, options: &DeleteOptions) -> String {
+fn describe_plan(kind: &str, object: &Value, options: &DeleteOptions) -> String {
     let kind = kinds::kinds().iter().find(|k| k.kind == kind).unwrap();
     match plan(kind, object, options, now()).0 {
         Plan::Remove => "remove".into(),
@@ -50,21 +50,21 @@ fn pods_are_deleted_gracefully() {
         ("running, 5 s", pod("n", "Running", &[], None), grace(5), "2026-01-01T00:00:05Z 5"),
         ("running, negative", pod("n", "Running", &[], None), grace(-7), "2026-01-01T00:00:01Z 1"),
         ("running, now", pod("n", "Running", &[], None), grace(0), "remove"),
-        ("running, now, held", pod("n", "Running", &["x/y"], None), grace(0), "2026-01-01T00:00:00Z 0"),
+        ("running, now, finalizer", pod("n", "Running", &["x/y"], None), grace(0), "2026-01-01T00:00:00Z 0"),
         ("unscheduled", pod("", "Pending", &[], None), none.clone(), "remove"),
-        ("unscheduled, asked for grace", pod("", "Pending", &[], None), grace(9), "remove"),
+        ("unscheduled, grace requested", pod("", "Pending", &[], None), grace(9), "remove"),
         ("finished", pod("n", "Succeeded", &[], None), none.clone(), "remove"),
-        ("finished, held", pod("n", "Failed", &["x/y"], None), none.clone(), "2026-01-01T00:00:00Z 0"),
+        ("finished, finalizer", pod("n", "Failed", &["x/y"], None), none.clone(), "2026-01-01T00:00:00Z 0"),
         ("again", pod("n", "Running", &[], later), none.clone(), "keep"),
         ("again, with a policy", pod("n", "Running", &[], later), foreground, "keep"),
         ("again, longer", pod("n", "Running", &[], later), grace(60), "keep"),
         ("again, shorter", pod("n", "Running", &[], later), grace(10), "2026-01-01T00:00:00Z 10"),
-        ("again, so short that it is over", pod("n", "Running", &[], later), grace(5), "2026-01-01T00:00:00Z 1"),
+        ("again, already elapsed", pod("n", "Running", &[], later), grace(5), "2026-01-01T00:00:00Z 1"),
         ("agent finishes", pod("n", "Running", &[], later), grace(0), "remove"),
-        ("agent finishes, held", pod("n", "Running", &["x/y"], later), grace(0), "2026-01-01T00:00:00Z 0"),
+        ("agent finishes, finalizer", pod("n", "Running", &["x/y"], later), grace(0), "2026-01-01T00:00:00Z 0"),
     ];
     for (name, object, options, expected) in cases {
-        assert_eq!(outcome("Pod", &object, &options), expected, "{name}");
+        assert_eq!(describe_plan("Pod", &object, &options), expected, "{name}");
     }
 }
 
@@ -113,10 +113,10 @@ fn a_namespace_waits_for_its_finalizer() {
     let object = json!({"metadata": {"name": "n"}, "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
     let (Plan::Store(stored), _) = plan(namespace, &object, &DeleteOptions::default(), now()) else { panic!("not stored") };
     assert_eq!(stored["status"]["phase"], "Terminating");
-    assert!(!complete(namespace, &stored));
-    let (again, _) = plan(namespace, &stored, &DeleteOptions::default(), now());
-    assert_eq!(again, Plan::Keep);
+    assert!(!is_removable(namespace, &stored));
+    let (second_plan, _) = plan(namespace, &stored, &DeleteOptions::default(), now());
+    assert_eq!(second_plan, Plan::Keep);
     let mut emptied = stored;
     emptied["spec"] = json!({});
-    assert!(complete(namespace, &emptied));
+    assert!(is_removable(namespace, &emptied));
 }

@@ -1,22 +1,24 @@
-//! The environment of a container, in kubectl's words. In: the container, and the metadata of its Pod if there is one. Out: lines. Never:
-//! what ConfigMaps and Secrets hold.
+//! Describes a container's environment in kubectl's format.
+//!
+//! References to ConfigMaps and Secrets are shown unresolved.
 
-use super::text::{Text, scalar};
+use super::text::{Description, scalar};
 use piecework_api::quantity::Quantity;
 use serde_json::Value;
 
-pub fn environment(container: &Value, pod: Option<&Value>, out: &mut Text) {
+/// Writes `envFrom` and `env`. `pod` is the Pod's metadata, or `None` for a template.
+pub fn describe_environment(container: &Value, pod: Option<&Value>, out: &mut Description) {
     let list = |field: &str| container[field].as_array().into_iter().flatten();
-    let from: Vec<String> = list("envFrom").map(source).collect();
-    if !from.is_empty() {
-        out.below("Environment Variables from", from);
+    let sources: Vec<String> = list("envFrom").map(format_source).collect();
+    if !sources.is_empty() {
+        out.section("Environment Variables from", sources);
     }
-    let variables = list("env").map(|variable| format!("{}:\t{}", scalar(&variable["name"]), value(variable, container, pod)));
-    out.below("Environment", variables.collect());
+    let variables = list("env").map(|variable| format!("{}:\t{}", scalar(&variable["name"]), format_value(variable, container, pod)));
+    out.section("Environment", variables.collect());
 }
 
-/// One entry of `envFrom`.
-fn source(source: &Value) -> String {
+/// Formats one `envFrom` entry.
+fn format_source(source: &Value) -> String {
     let (kind, reference) =
         if source["secretRef"].is_object() { ("Secret", &source["secretRef"]) } else { ("ConfigMap", &source["configMapRef"]) };
     let prefix = match source["prefix"].as_str() {
@@ -26,23 +28,23 @@ fn source(source: &Value) -> String {
     format!("{}\t{kind}{prefix}\tOptional: {}", scalar(&reference["name"]), reference["optional"] == true)
 }
 
-fn value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
+fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
     let source = &variable["valueFrom"];
     let (field, resource) = (&source["fieldRef"], &source["resourceFieldRef"]);
-    let key = |reference: &Value, place: &str| {
+    let key = |reference: &Value, origin: &str| {
         let (key, name) = (scalar(&reference["key"]), scalar(&reference["name"]));
-        format!("<set to the key '{key}' {place} '{name}'>\tOptional: {}", reference["optional"] == true)
+        format!("<set to the key '{key}' {origin} '{name}'>\tOptional: {}", reference["optional"] == true)
     };
     if let Some(path) = field["fieldPath"].as_str() {
-        // kubectl looks up these two only.
-        let known = match path {
+        // kubectl resolves only these two fields.
+        let resolved = match path {
             "metadata.name" => pod.map(|metadata| scalar(&metadata["name"])),
             "metadata.namespace" => pod.map(|metadata| scalar(&metadata["namespace"])),
             _ => None,
         };
-        format!("{} ({}:{path})", known.unwrap_or_default(), field["apiVersion"].as_str().unwrap_or("v1"))
+        format!("{} ({}:{path})", resolved.unwrap_or_default(), field["apiVersion"].as_str().unwrap_or("v1"))
     } else if let Some(name) = resource["resource"].as_str() {
-        format!("{} ({name})", amount(container, name, &scalar(&resource["divisor"])))
+        format!("{} ({name})", resource_amount(container, name, &scalar(&resource["divisor"])))
     } else if source["secretKeyRef"].is_object() {
         key(&source["secretKeyRef"], "in secret")
     } else if source["configMapKeyRef"].is_object() {
@@ -52,11 +54,12 @@ fn value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
     }
 }
 
-/// `limits.cpu` and the like in units of the divisor, rounded up. As with kubectl it is this container's, and 0 without one.
-fn amount(container: &Value, resource: &str, divisor: &str) -> i128 {
+/// Returns a resource such as `limits.cpu` in units of `divisor`, rounded up. As in kubectl, the
+/// value always comes from this container and defaults to 0.
+fn resource_amount(container: &Value, resource: &str, divisor: &str) -> i128 {
     let nano = |text: &str| Quantity::parse(text).unwrap_or_default().nano;
     let (list, name) = resource.split_once('.').unwrap_or_default();
-    // 0 is the default, and stands for 1.
+    // The default divisor, 0, means 1.
     let unit = if nano(divisor) > 0 { nano(divisor) } else { nano("1") };
     (nano(&scalar(&container["resources"][list][name])) + unit - 1) / unit
 }

@@ -1,6 +1,6 @@
-//! The events of an object. In: the object's identity. Out: a table of type, reason, age, source and message. Never: events of namesakes.
+//! The Events section of `describe`.
 
-use super::text::{Text, scalar};
+use super::text::{Description, scalar};
 use crate::client::{Server, with_query};
 use crate::error::Failure;
 use crate::output::align::align;
@@ -10,8 +10,13 @@ use jiff::Timestamp;
 use piecework_client::path::escape;
 use serde_json::Value;
 
-/// The object's events, oldest first.
-pub async fn of(server: &Server, object: &Value) -> Result<Vec<Value>, Failure> {
+/// Lists the object's Events, oldest first. Matching on the UID excludes earlier objects of the
+/// same name.
+///
+/// # Errors
+///
+/// Fails if the list request fails.
+pub async fn list_for_object(server: &Server, object: &Value) -> Result<Vec<Value>, Failure> {
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or("default");
     let mut terms = vec![
@@ -32,7 +37,8 @@ fn last_seen(event: &Value) -> &str {
     ["lastTimestamp", "eventTime", "firstTimestamp"].iter().find_map(|field| event[*field].as_str()).unwrap_or_default()
 }
 
-pub fn print(events: &[Value], now: Timestamp, out: &mut Text) {
+/// Writes the Events as a table.
+pub fn print(events: &[Value], now: Timestamp, out: &mut Description) {
     if events.is_empty() {
         return out.line(0, "Events", "<none>");
     }

@@ -1,13 +1,15 @@
-//! Any other object: its metadata and then all fields as a tree. In: the object. Out: lines. Never: a Secret, whose values would be shown.
+//! Describes kinds that have no dedicated format.
 
-use super::text::{Text, scalar};
+use super::text::{Description, scalar};
 use serde_json::Value;
 
-/// Metadata that is printed on its own or means nothing to people.
+/// Metadata fields that are already in the heading or are not useful to readers.
 const SKIPPED: [&str; 8] = ["name", "namespace", "labels", "annotations", "managedFields", "uid", "resourceVersion", "generation"];
 
-pub fn object(object: &Value, out: &mut Text) {
-    heading(object, out);
+/// Writes the metadata, then all other fields as a tree. Must not be used for Secrets, because it
+/// prints every value.
+pub fn describe_object(object: &Value, out: &mut Description) {
+    write_heading(object, out);
     out.line(0, "API Version", scalar(&object["apiVersion"]));
     out.line(0, "Kind", scalar(&object["kind"]));
     let mut rest: Vec<_> =
@@ -16,19 +18,19 @@ pub fn object(object: &Value, out: &mut Text) {
     if !rest.is_empty() {
         out.raw(0, "Metadata:");
         for (key, value) in rest {
-            field(1, key, value, out);
+            write_field(1, key, value, out);
         }
     }
     let mut fields: Vec<_> =
         object.as_object().into_iter().flatten().filter(|(key, _)| !["apiVersion", "kind", "metadata"].contains(&key.as_str())).collect();
     fields.sort_by(|a, b| a.0.cmp(b.0));
     for (key, value) in fields {
-        field(0, key, value, out);
+        write_field(0, key, value, out);
     }
 }
 
-/// What every object begins with.
-pub fn heading(object: &Value, out: &mut Text) {
+/// Writes the name, namespace, labels and annotations.
+pub fn write_heading(object: &Value, out: &mut Description) {
     let metadata = &object["metadata"];
     out.line(0, "Name", scalar(&metadata["name"]));
     if !metadata["namespace"].is_null() {
@@ -38,14 +40,14 @@ pub fn heading(object: &Value, out: &mut Text) {
     out.annotations(0, &metadata["annotations"]);
 }
 
-/// `creationTimestamp` -> `Creation Timestamp`.
-fn title(key: &str) -> String {
+/// Converts `creationTimestamp` to `Creation Timestamp`.
+fn to_title_case(key: &str) -> String {
     let mut out = String::new();
-    for (at, c) in key.chars().enumerate() {
-        if at == 0 {
+    for (index, c) in key.chars().enumerate() {
+        if index == 0 {
             out.extend(c.to_uppercase());
         } else {
-            if c.is_uppercase() && !out.ends_with(|before: char| before.is_uppercase()) {
+            if c.is_uppercase() && !out.ends_with(|previous: char| previous.is_uppercase()) {
                 out.push(' ');
             }
             out.push(c);
@@ -54,21 +56,21 @@ fn title(key: &str) -> String {
     out
 }
 
-fn field(depth: usize, key: &str, value: &Value, out: &mut Text) {
+fn write_field(depth: usize, key: &str, value: &Value, out: &mut Description) {
     match value {
         Value::Object(map) => {
-            out.raw(depth, &format!("{}:", title(key)));
+            out.raw(depth, &format!("{}:", to_title_case(key)));
             for (key, value) in map {
-                field(depth + 1, key, value, out);
+                write_field(depth + 1, key, value, out);
             }
         }
         Value::Array(items) => {
-            out.raw(depth, &format!("{}:", title(key)));
+            out.raw(depth, &format!("{}:", to_title_case(key)));
             for item in items {
                 match item {
                     Value::Object(map) => {
                         for (key, value) in map {
-                            field(depth + 1, key, value, out);
+                            write_field(depth + 1, key, value, out);
                         }
                     }
                     other => out.raw(depth + 1, &scalar(other)),
@@ -78,12 +80,12 @@ fn field(depth: usize, key: &str, value: &Value, out: &mut Text) {
         other => {
             let text = scalar(other);
             if text.contains('\n') {
-                out.raw(depth, &format!("{}:", title(key)));
+                out.raw(depth, &format!("{}:", to_title_case(key)));
                 for line in text.lines() {
                     out.raw(depth + 1, line);
                 }
             } else {
-                out.line(depth, &title(key), text);
+                out.line(depth, &to_title_case(key), text);
             }
         }
     }

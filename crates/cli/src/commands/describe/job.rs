@@ -1,41 +1,42 @@
-//! Job and CronJob (spec/jobs.md 10.4, 10.5). In: objects. Out: lines in the given order. Never: events.
+//! Describes Jobs and CronJobs (spec/jobs.md 10.4, 10.5).
 
 use super::{
     template,
-    text::{Text, between, controlled_by, scalar, time},
+    text::{Description, format_elapsed, controlled_by, scalar, format_time},
 };
-use crate::commands::logs::selector_text;
-use crate::output::table::labels;
+use crate::commands::logs::format_selector;
+use crate::output::table::format_labels;
 use serde_json::Value;
 
-/// After so many characters the list of completed indexes is cut at the next comma.
-const INDEX_CHARACTERS: usize = 50;
+/// The list of completed indexes is truncated at the first comma after this many characters.
+const MAX_INDEXES_LENGTH: usize = 50;
 
-pub fn job(job: &Value, out: &mut Text) {
+/// Writes a Job and its Pod template.
+pub fn describe_job(job: &Value, out: &mut Description) {
     let (metadata, spec, status) = (&job["metadata"], &job["spec"], &job["status"]);
     out.line(0, "Name", scalar(&metadata["name"]));
     out.line(0, "Namespace", scalar(&metadata["namespace"]));
     if !spec["selector"].is_null() {
-        out.line(0, "Selector", selector_text(&spec["selector"]).unwrap_or_else(|| "<none>".into()));
+        out.line(0, "Selector", format_selector(&spec["selector"]).unwrap_or_else(|| "<none>".into()));
     }
     out.map(0, "Labels", &metadata["labels"]);
     out.annotations(0, &metadata["annotations"]);
     if let Some(owner) = controlled_by(job) {
         out.line(0, "Controlled By", owner);
     }
-    present(out, "Parallelism", &spec["parallelism"]);
-    out.line(0, "Completions", unset(&spec["completions"]));
-    present(out, "Completion Mode", &spec["completionMode"]);
-    present(out, "Suspend", &spec["suspend"]);
-    present(out, "Backoff Limit", &spec["backoffLimit"]);
-    present(out, "TTL Seconds After Finished", &spec["ttlSecondsAfterFinished"]);
+    write_if_set(out, "Parallelism", &spec["parallelism"]);
+    out.line(0, "Completions", or_unset(&spec["completions"]));
+    write_if_set(out, "Completion Mode", &spec["completionMode"]);
+    write_if_set(out, "Suspend", &spec["suspend"]);
+    write_if_set(out, "Backoff Limit", &spec["backoffLimit"]);
+    write_if_set(out, "TTL Seconds After Finished", &spec["ttlSecondsAfterFinished"]);
     if !status["startTime"].is_null() {
-        out.line(0, "Start Time", time(&status["startTime"]));
+        out.line(0, "Start Time", format_time(&status["startTime"]));
     }
     if !status["completionTime"].is_null() {
-        out.line(0, "Completed At", time(&status["completionTime"]));
+        out.line(0, "Completed At", format_time(&status["completionTime"]));
     }
-    if let Some(duration) = between(&status["startTime"], &status["completionTime"]) {
+    if let Some(duration) = format_elapsed(&status["startTime"], &status["completionTime"]) {
         out.line(0, "Duration", duration);
     }
     if let Some(seconds) = spec["activeDeadlineSeconds"].as_i64() {
@@ -49,14 +50,15 @@ pub fn job(job: &Value, out: &mut Text) {
         format!("{} Active{ready} / {} Succeeded / {} Failed", count("active"), count("succeeded"), count("failed")),
     );
     if spec["completionMode"] == "Indexed" {
-        out.line(0, "Completed Indexes", shortened(&scalar(&status["completedIndexes"])));
+        out.line(0, "Completed Indexes", truncate_indexes(&scalar(&status["completedIndexes"])));
     }
-    template::template(&spec["template"], out);
+    template::describe_template(&spec["template"], out);
 }
 
-pub fn cron_job(job: &Value, out: &mut Text) {
+/// Writes a CronJob and its Pod template.
+pub fn describe_cron_job(job: &Value, out: &mut Description) {
     let (metadata, spec, status) = (&job["metadata"], &job["spec"], &job["status"]);
-    let inner = &spec["jobTemplate"]["spec"];
+    let job_spec = &spec["jobTemplate"]["spec"];
     out.line(0, "Name", scalar(&metadata["name"]));
     out.line(0, "Namespace", scalar(&metadata["namespace"]));
     out.map(0, "Labels", &metadata["labels"]);
@@ -64,48 +66,48 @@ pub fn cron_job(job: &Value, out: &mut Text) {
     out.line(0, "Schedule", scalar(&spec["schedule"]));
     out.line(0, "Concurrency Policy", scalar(&spec["concurrencyPolicy"]));
     out.line(0, "Suspend", if spec["suspend"] == true { "True" } else { "False" });
-    out.line(0, "Time Zone", unset(&spec["timeZone"]));
-    out.line(0, "Successful Job History Limit", unset(&spec["successfulJobsHistoryLimit"]));
-    out.line(0, "Failed Job History Limit", unset(&spec["failedJobsHistoryLimit"]));
+    out.line(0, "Time Zone", or_unset(&spec["timeZone"]));
+    out.line(0, "Successful Job History Limit", or_unset(&spec["successfulJobsHistoryLimit"]));
+    out.line(0, "Failed Job History Limit", or_unset(&spec["failedJobsHistoryLimit"]));
     let deadline = spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
     out.line(0, "Starting Deadline Seconds", deadline);
-    out.line(0, "Selector", selector_text(&inner["selector"]).unwrap_or_else(|| "<unset>".into()));
-    out.line(0, "Parallelism", unset(&inner["parallelism"]));
-    out.line(0, "Completions", unset(&inner["completions"]));
-    if let Some(seconds) = inner["activeDeadlineSeconds"].as_i64() {
+    out.line(0, "Selector", format_selector(&job_spec["selector"]).unwrap_or_else(|| "<unset>".into()));
+    out.line(0, "Parallelism", or_unset(&job_spec["parallelism"]));
+    out.line(0, "Completions", or_unset(&job_spec["completions"]));
+    if let Some(seconds) = job_spec["activeDeadlineSeconds"].as_i64() {
         out.line(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
-    template::template(&inner["template"], out);
-    let last = if status["lastScheduleTime"].is_null() { "<unset>".to_string() } else { time(&status["lastScheduleTime"]) };
+    template::describe_template(&job_spec["template"], out);
+    let last = if status["lastScheduleTime"].is_null() { "<unset>".to_string() } else { format_time(&status["lastScheduleTime"]) };
     out.line(0, "Last Schedule Time", last);
     let active: Vec<String> = status["active"].as_array().into_iter().flatten().map(|job| scalar(&job["name"])).collect();
     out.line(0, "Active Jobs", if active.is_empty() { "<none>".into() } else { active.join(", ") });
 }
 
-fn present(out: &mut Text, name: &str, value: &Value) {
+fn write_if_set(out: &mut Description, name: &str, value: &Value) {
     if !value.is_null() {
         out.line(0, name, scalar(value));
     }
 }
 
-fn unset(value: &Value) -> String {
+fn or_unset(value: &Value) -> String {
     if value.is_null() { "<unset>".into() } else { scalar(value) }
 }
 
-fn shortened(indexes: &str) -> String {
+fn truncate_indexes(indexes: &str) -> String {
     if indexes.is_empty() {
         return "<none>".into();
     }
-    let comma = indexes.char_indices().position(|(at, c)| at >= INDEX_CHARACTERS && c == ',');
+    let comma = indexes.char_indices().position(|(index, c)| index >= MAX_INDEXES_LENGTH && c == ',');
     match comma {
-        Some(at) => format!("{},...", &indexes[..at]),
+        Some(index) => format!("{},...", &indexes[..index]),
         None => indexes.to_string(),
     }
 }
 
-/// Comma-joined labels; kept here for the template's node selectors too.
-pub fn joined(map: &Value) -> String {
-    labels(map)
+/// Formats labels or a node selector as comma-separated `key=value` pairs.
+pub fn join_labels(map: &Value) -> String {
+    format_labels(map)
 }
 
 #[cfg(test)]
@@ -113,12 +115,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn indexes_are_cut_at_a_comma() {
+    fn truncates_indexes_at_comma() {
         let long = (0..40).map(|n| (n * 2).to_string()).collect::<Vec<_>>().join(",");
-        let cut = shortened(&long);
-        assert!(cut.ends_with(",...") && cut.len() < 60 && long.starts_with(cut.trim_end_matches("...").trim_end_matches(',')), "{cut}");
-        for (given, expected) in [("", "<none>"), ("0-4,7", "0-4,7")] {
-            assert_eq!(shortened(given), expected);
+        let truncated = truncate_indexes(&long);
+        assert!(truncated.ends_with(",...") && truncated.len() < 60 && long.starts_with(truncated.trim_end_matches("...").trim_end_matches(',')), "{truncated}");
+        for (input, expected) in [("", "<none>"), ("0-4,7", "0-4,7")] {
+            assert_eq!(truncate_indexes(input), expected);
         }
     }
 }

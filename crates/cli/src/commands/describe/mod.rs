@@ -1,6 +1,5 @@
-//! `describe`: an object's details in lines for people, with its events.
-//!
-//! In: a selection. Out: aligned text (spec/jobs.md 10.4, 10.5). Never: a field that the object does not have.
+//! The `describe` command: prints human-readable details of objects with their Events
+//! (spec/jobs.md 10.4, 10.5).
 
 mod data;
 mod environment;
@@ -15,7 +14,7 @@ mod tests;
 mod text;
 mod volumes;
 
-use super::select::{Selected, Selection, select};
+use super::select::{SelectedObject, Selection, select};
 use crate::Context;
 use crate::discovery::Resources;
 use crate::error::Failure;
@@ -24,6 +23,11 @@ use crate::output::align::align;
 use crate::watcher::list;
 use serde_json::Value;
 
+/// Describes the selected objects.
+///
+/// # Errors
+///
+/// Fails if the selection is invalid, an object is not found or a request fails.
 pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(), Failure> {
     let resources = Resources::discover(&context.server).await?;
     let selection = Selection {
@@ -39,35 +43,35 @@ pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(),
         return Ok(());
     }
     let mut failures = Vec::new();
-    let mut texts = Vec::new();
+    let mut descriptions = Vec::new();
     for object in selected {
-        match objects(context, &object).await {
+        match find_by_name_or_prefix(context, &object).await {
             Ok(found) => {
                 for found in found {
-                    let events = match events::of(&context.server, &found).await {
-                        // Whoever may not read Events goes without.
+                    let events = match events::list_for_object(&context.server, &found).await {
+                        // Omit Events if the user is not allowed to list them.
                         Err(failure) if failure.code() == 403 => Vec::new(),
                         events => events?,
                     };
-                    texts.push(describe_one(context, &found, &events));
+                    descriptions.push(describe_one(context, &found, &events));
                 }
             }
             Err(failure) => failures.push(failure),
         }
     }
-    // Two empty lines between objects, as kubectl has them.
-    context.terminal.write(texts.join("\n\n").as_bytes())?;
-    Failure::all(failures)
+    // kubectl separates objects with two blank lines.
+    context.terminal.write(descriptions.join("\n\n").as_bytes())?;
+    Failure::combine(failures)
 }
 
-/// The object of that name; when there is none, those whose names begin so.
-async fn objects(context: &Context, object: &Selected) -> Result<Vec<Value>, Failure> {
+/// Returns the object with this name or, if there is none, all objects with this name prefix.
+async fn find_by_name_or_prefix(context: &Context, object: &SelectedObject) -> Result<Vec<Value>, Failure> {
     match context.server.get(&object.path()).await {
         Ok(found) => Ok(vec![found]),
         Err(failure) if failure.is_not_found() => {
-            let (all, _) = list(&context.server, &object.resource.collection(Some(&object.namespace))).await?;
-            let begins = |item: &Value| item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with(&object.name));
-            let found: Vec<Value> = all.into_iter().filter(begins).collect();
+            let (all, _) = list(&context.server, &object.resource.collection_path(Some(&object.namespace))).await?;
+            let has_prefix = |item: &Value| item["metadata"]["name"].as_str().is_some_and(|name| name.starts_with(&object.name));
+            let found: Vec<Value> = all.into_iter().filter(has_prefix).collect();
             if found.is_empty() { Err(failure) } else { Ok(found) }
         }
         Err(failure) => Err(failure),
@@ -76,18 +80,18 @@ async fn objects(context: &Context, object: &Selected) -> Result<Vec<Value>, Fai
 
 fn describe_one(context: &Context, object: &Value, events: &[Value]) -> String {
     let now = context.clock.now();
-    let mut out = text::Text::default();
+    let mut out = text::Description::default();
     match (object["apiVersion"].as_str().unwrap_or_default(), object["kind"].as_str().unwrap_or_default()) {
-        ("batch/v1", "Job") => job::job(object, &mut out),
-        ("batch/v1", "CronJob") => job::cron_job(object, &mut out),
-        ("v1", "Pod") => pod::pod(object, &mut out),
-        ("v1", "ConfigMap") => data::config_map(object, &mut out),
+        ("batch/v1", "Job") => job::describe_job(object, &mut out),
+        ("batch/v1", "CronJob") => job::describe_cron_job(object, &mut out),
+        ("v1", "Pod") => pod::describe_pod(object, &mut out),
+        ("v1", "ConfigMap") => data::describe_config_map(object, &mut out),
         ("v1", "Secret") => {
-            data::secret(object, &mut out);
-            // kubectl tells no events of Secrets.
+            data::describe_secret(object, &mut out);
+            // kubectl does not show Events for Secrets.
             return align(&out.finish());
         }
-        _ => generic::object(object, &mut out),
+        _ => generic::describe_object(object, &mut out),
     }
     events::print(events, now, &mut out);
     align(&out.finish())

@@ -1,14 +1,15 @@
-//! A Pod. In: the object. Out: lines in kubectl's order. Never: events.
+//! Describes Pods.
 
 use super::{
-    job::joined,
-    template::{Live, amounts, containers, tolerations},
-    text::{Text, controlled_by, scalar, time},
-    volumes::volumes,
+    job::join_labels,
+    template::{LivePod, describe_resources, describe_containers, format_tolerations},
+    text::{Description, controlled_by, scalar, format_time},
+    volumes::describe_volumes,
 };
 use serde_json::Value;
 
-pub fn pod(pod: &Value, out: &mut Text) {
+/// Writes a Pod's fields in kubectl's order.
+pub fn describe_pod(pod: &Value, out: &mut Description) {
     let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
     out.line(0, "Name", scalar(&metadata["name"]));
     out.line(0, "Namespace", scalar(&metadata["namespace"]));
@@ -22,12 +23,12 @@ pub fn pod(pod: &Value, out: &mut Text) {
     };
     out.line(0, "Node", node);
     if !status["startTime"].is_null() {
-        out.line(0, "Start Time", time(&status["startTime"]));
+        out.line(0, "Start Time", format_time(&status["startTime"]));
     }
     out.map(0, "Labels", &metadata["labels"]);
     out.annotations(0, &metadata["annotations"]);
-    if metadata["deletionTimestamp"].is_string() && !status["phase"].as_str().is_some_and(piecework_api::pod::is_final) {
-        out.line(0, "Status", format!("Terminating (since {})", time(&metadata["deletionTimestamp"])));
+    if metadata["deletionTimestamp"].is_string() && !status["phase"].as_str().is_some_and(piecework_api::pod::is_terminal_phase) {
+        out.line(0, "Status", format!("Terminating (since {})", format_time(&metadata["deletionTimestamp"])));
         if let Some(seconds) = metadata["deletionGracePeriodSeconds"].as_i64() {
             out.line(0, "Termination Grace Period", format!("{seconds}s"));
         }
@@ -40,13 +41,13 @@ pub fn pod(pod: &Value, out: &mut Text) {
         }
     }
     out.line(0, "IP", scalar(&status["podIP"]));
-    addresses(status, out);
+    describe_addresses(status, out);
     if let Some(owner) = controlled_by(pod) {
         out.line(0, "Controlled By", owner);
     }
     if spec["resources"].is_object() {
         out.raw(0, "Resources:");
-        amounts(1, &spec["resources"], out);
+        describe_resources(1, &spec["resources"], out);
     }
     for (title, field, statuses) in [
         ("Init Containers", "initContainers", "initContainerStatuses"),
@@ -54,17 +55,17 @@ pub fn pod(pod: &Value, out: &mut Text) {
         ("Ephemeral Containers", "ephemeralContainers", "ephemeralContainerStatuses"),
     ] {
         if spec[field].as_array().is_some_and(|list| !list.is_empty()) {
-            containers(0, title, &spec[field], Some(Live { metadata, statuses: &status[statuses] }), out);
+            describe_containers(0, title, &spec[field], Some(LivePod { metadata, statuses: &status[statuses] }), out);
         }
     }
-    conditions(status, out);
-    volumes(0, &spec["volumes"], out);
+    describe_conditions(status, out);
+    describe_volumes(0, &spec["volumes"], out);
     out.line(0, "QoS Class", scalar(&status["qosClass"]));
-    out.line(0, "Node-Selectors", joined(&spec["nodeSelector"]));
-    out.entries(0, "Tolerations", tolerations(&spec["tolerations"]));
+    out.line(0, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.entries(0, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 
-fn addresses(status: &Value, out: &mut Text) {
+fn describe_addresses(status: &Value, out: &mut Description) {
     let addresses: Vec<String> = status["podIPs"].as_array().into_iter().flatten().map(|ip| scalar(&ip["ip"])).collect();
     if addresses.is_empty() {
         out.line(0, "IPs", "<none>");
@@ -76,13 +77,13 @@ fn addresses(status: &Value, out: &mut Text) {
     }
 }
 
-fn conditions(status: &Value, out: &mut Text) {
+fn describe_conditions(status: &Value, out: &mut Description) {
     let conditions: Vec<&Value> = status["conditions"].as_array().into_iter().flatten().collect();
     if !conditions.is_empty() {
         out.raw(0, "Conditions:");
         out.raw(1, "Type\tStatus");
         for condition in conditions {
-            // The space before the tab is kubectl's too.
+            // kubectl also prints a space before the tab.
             out.raw(1, &format!("{} \t{}", scalar(&condition["type"]), scalar(&condition["status"])));
         }
     }

@@ -1,15 +1,16 @@
-//! The Pod template of a Job and the containers of a Pod. In: a template or a Pod with status. Out: lines. Never: labels of the owner.
+//! Describes Pod templates and containers.
 
 use super::{
-    environment::environment,
-    job::joined,
-    probes::probes,
-    text::{Text, pairs, scalar, time},
-    volumes::volumes,
+    environment::describe_environment,
+    job::join_labels,
+    probes::describe_probes,
+    text::{Description, pairs, scalar, format_time},
+    volumes::describe_volumes,
 };
 use serde_json::Value;
 
-pub fn template(template: &Value, out: &mut Text) {
+/// Writes the `Pod Template` section.
+pub fn describe_template(template: &Value, out: &mut Description) {
     let spec = &template["spec"];
     out.raw(0, "Pod Template:");
     out.map(1, "Labels", &template["metadata"]["labels"]);
@@ -20,45 +21,47 @@ pub fn template(template: &Value, out: &mut Text) {
         out.line(1, "Service Account", account);
     }
     if spec["initContainers"].as_array().is_some_and(|c| !c.is_empty()) {
-        containers(1, "Init Containers", &spec["initContainers"], None, out);
+        describe_containers(1, "Init Containers", &spec["initContainers"], None, out);
     }
-    containers(1, "Containers", &spec["containers"], None, out);
-    volumes(1, &spec["volumes"], out);
+    describe_containers(1, "Containers", &spec["containers"], None, out);
+    describe_volumes(1, &spec["volumes"], out);
     if let Some(class) = spec["priorityClassName"].as_str().filter(|name| !name.is_empty()) {
         out.line(1, "Priority Class Name", class);
     }
-    out.line(1, "Node-Selectors", joined(&spec["nodeSelector"]));
-    out.entries(1, "Tolerations", tolerations(&spec["tolerations"]));
+    out.line(1, "Node-Selectors", join_labels(&spec["nodeSelector"]));
+    out.entries(1, "Tolerations", format_tolerations(&spec["tolerations"]));
 }
 
-/// kubectl sets names of containers and volumes off by two or three spaces, their fields always by four.
+/// Returns the indent of a container or volume name. kubectl uses two or three spaces for names and
+/// always four for their fields.
 pub fn name_indent(depth: usize) -> &'static str {
     if depth == 0 { "  " } else { "   " }
 }
 
-/// What a Pod has beyond its template.
+/// Data that is available for a Pod but not for a template.
 #[derive(Clone, Copy)]
-pub struct Live<'a> {
+pub struct LivePod<'a> {
     pub metadata: &'a Value,
-    /// Of the containers, for state and restarts.
+    /// The container statuses.
     pub statuses: &'a Value,
 }
 
-pub fn containers(depth: usize, title: &str, containers: &Value, live: Option<Live<'_>>, out: &mut Text) {
+/// Writes a list of containers under `title`, with their statuses if `live` is set.
+pub fn describe_containers(depth: usize, title: &str, containers: &Value, live: Option<LivePod<'_>>, out: &mut Description) {
     out.raw(depth, &format!("{title}:"));
     for container in containers.as_array().into_iter().flatten() {
         out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&container["name"])));
-        let mut fields = Text::default();
-        // One that no node has looked at has no status, and nothing is said of it.
+        let mut fields = Description::default();
+        // A container has no status until a node picks up the Pod.
         let status = live.and_then(|pod| pod.statuses.as_array()?.iter().find(|status| status["name"] == container["name"]));
-        fields_of(container, status, live.map(|pod| pod.metadata), &mut fields);
+        describe_container(container, status, live.map(|pod| pod.metadata), &mut fields);
         for line in fields.finish().lines() {
             out.raw(2, line);
         }
     }
 }
 
-fn fields_of(container: &Value, status: Option<&Value>, pod: Option<&Value>, out: &mut Text) {
+fn describe_container(container: &Value, status: Option<&Value>, pod: Option<&Value>, out: &mut Description) {
     if let Some(status) = status {
         out.line(0, "Container ID", scalar(&status["containerID"]));
     }
@@ -66,34 +69,34 @@ fn fields_of(container: &Value, status: Option<&Value>, pod: Option<&Value>, out
     if let Some(status) = status {
         out.line(0, "Image ID", scalar(&status["imageID"]));
     }
-    ports(container, out);
+    describe_ports(container, out);
     for (title, field) in [("Command", "command"), ("Args", "args")] {
-        let words: Vec<&Value> = container[field].as_array().into_iter().flatten().collect();
-        if !words.is_empty() {
+        let arguments: Vec<&Value> = container[field].as_array().into_iter().flatten().collect();
+        if !arguments.is_empty() {
             out.raw(0, &format!("{title}:"));
-            for word in words {
-                for line in scalar(word).lines() {
+            for argument in arguments {
+                for line in scalar(argument).lines() {
                     out.raw(1, line);
                 }
             }
         }
     }
     if let Some(status) = status {
-        state("State", &status["state"], out);
+        describe_state("State", &status["state"], out);
         if status["lastState"].as_object().is_some_and(|s| !s.is_empty()) {
-            state("Last State", &status["lastState"], out);
+            describe_state("Last State", &status["lastState"], out);
         }
         out.line(0, "Ready", if status["ready"] == true { "True" } else { "False" });
         out.line(0, "Restart Count", status["restartCount"].as_i64().unwrap_or(0).to_string());
     }
-    amounts(0, &container["resources"], out);
-    probes(container, out);
-    environment(container, pod, out);
-    mounts(container, out);
+    describe_resources(0, &container["resources"], out);
+    describe_probes(container, out);
+    describe_environment(container, pod, out);
+    describe_mounts(container, out);
 }
 
-/// Limits and requests, of a container or of a whole Pod.
-pub fn amounts(depth: usize, resources: &Value, out: &mut Text) {
+/// Writes the limits and requests of a container or Pod.
+pub fn describe_resources(depth: usize, resources: &Value, out: &mut Description) {
     for (title, field) in [("Limits", "limits"), ("Requests", "requests")] {
         let amounts = pairs(&resources[field]);
         if !amounts.is_empty() {
@@ -105,7 +108,7 @@ pub fn amounts(depth: usize, resources: &Value, out: &mut Text) {
     }
 }
 
-fn ports(container: &Value, out: &mut Text) {
+fn describe_ports(container: &Value, out: &mut Description) {
     let ports = container["ports"].as_array().filter(|p| !p.is_empty());
     let port = |field: &str| -> Vec<String> {
         let protocol = |p: &Value| p["protocol"].as_str().unwrap_or("TCP").to_string();
@@ -124,7 +127,7 @@ fn ports(container: &Value, out: &mut Text) {
     }
 }
 
-fn mounts(container: &Value, out: &mut Text) {
+fn describe_mounts(container: &Value, out: &mut Description) {
     let mut mounts: Vec<&Value> = container["volumeMounts"].as_array().into_iter().flatten().collect();
     mounts.sort_by_key(|mount| scalar(&mount["mountPath"]));
     let lines: Vec<String> = mounts
@@ -135,28 +138,28 @@ fn mounts(container: &Value, out: &mut Text) {
             format!("{} from {} ({mode}{path})", scalar(&mount["mountPath"]), scalar(&mount["name"]))
         })
         .collect();
-    out.below("Mounts", lines);
+    out.section("Mounts", lines);
 }
 
-fn state(title: &str, state: &Value, out: &mut Text) {
+fn describe_state(title: &str, state: &Value, out: &mut Description) {
     if state["running"].is_object() {
         out.line(0, title, "Running");
-        out.line(1, "Started", time(&state["running"]["startedAt"]));
+        out.line(1, "Started", format_time(&state["running"]["startedAt"]));
     } else if state["terminated"].is_object() {
-        let ended = &state["terminated"];
+        let terminated = &state["terminated"];
         out.line(0, title, "Terminated");
-        if !scalar(&ended["reason"]).is_empty() {
-            out.line(1, "Reason", scalar(&ended["reason"]));
+        if !scalar(&terminated["reason"]).is_empty() {
+            out.line(1, "Reason", scalar(&terminated["reason"]));
         }
-        if !scalar(&ended["message"]).is_empty() {
-            out.line(1, "Message", scalar(&ended["message"]).trim_end().replace('\n', " "));
+        if !scalar(&terminated["message"]).is_empty() {
+            out.line(1, "Message", scalar(&terminated["message"]).trim_end().replace('\n', " "));
         }
-        out.line(1, "Exit Code", ended["exitCode"].as_i64().unwrap_or(0).to_string());
-        if let Some(signal) = ended["signal"].as_i64().filter(|s| *s > 0) {
+        out.line(1, "Exit Code", terminated["exitCode"].as_i64().unwrap_or(0).to_string());
+        if let Some(signal) = terminated["signal"].as_i64().filter(|s| *s > 0) {
             out.line(1, "Signal", signal.to_string());
         }
-        out.line(1, "Started", time(&ended["startedAt"]));
-        out.line(1, "Finished", time(&ended["finishedAt"]));
+        out.line(1, "Started", format_time(&terminated["startedAt"]));
+        out.line(1, "Finished", format_time(&terminated["finishedAt"]));
     } else {
         out.line(0, title, "Waiting");
         if !scalar(&state["waiting"]["reason"]).is_empty() {
@@ -165,18 +168,18 @@ fn state(title: &str, state: &Value, out: &mut Text) {
     }
 }
 
-/// `key=value:Effect op=Exists for 300s`.
-pub fn tolerations(list: &Value) -> Vec<String> {
+/// Formats each toleration as `key=value:Effect op=Exists for 300s`, in sorted order.
+pub fn format_tolerations(list: &Value) -> Vec<String> {
     let mut lines: Vec<String> = list
         .as_array()
         .into_iter()
         .flatten()
         .map(|toleration| {
             let mut line = scalar(&toleration["key"]);
-            for (before, field) in [("=", "value"), (":", "effect")] {
+            for (separator, field) in [("=", "value"), (":", "effect")] {
                 let text = scalar(&toleration[field]);
                 if !text.is_empty() {
-                    line = format!("{line}{before}{text}");
+                    line = format!("{line}{separator}{text}");
                 }
             }
             if toleration["operator"] == "Exists" {

@@ -1,9 +1,9 @@
-//! What `describe` prints of whole objects, compared with the Jobs page and with kubectl 1.33.
+//! Compares `describe` output with the Jobs page and with kubectl 1.33.
 
 use super::{
     data, events, job, pod,
-    template::{Live, containers},
-    text::Text,
+    template::{LivePod, describe_containers},
+    text::Description,
 };
 use crate::output::align::align;
 use serde_json::{Value, json};
@@ -22,12 +22,12 @@ fn pi() -> Value {
 }
 
 #[test]
-fn the_job_of_the_jobs_page() {
-    let mut out = Text::default();
-    job::job(&pi(), &mut out);
+fn describes_pi_job() {
+    let mut out = Description::default();
+    job::describe_job(&pi(), &mut out);
     let event = json!({"type": "Normal", "reason": "SuccessfulCreate", "message": "Created pod: pi-5rwd7", "source": {"component": "job-controller"},
         "firstTimestamp": "2019-12-02T15:20:11Z", "lastTimestamp": "2019-12-02T15:20:11Z", "count": 1});
-    let now: jiff::Timestamp = "2019-12-02T15:34:30Z".parse().expect("a time");
+    let now: jiff::Timestamp = "2019-12-02T15:34:30Z".parse().expect("valid timestamp");
     events::print(&[event], now, &mut out);
     let expected = r#"Name:             pi
 Namespace:        default
@@ -69,8 +69,9 @@ Events:
   Normal  SuccessfulCreate  14m  job-controller  Created pod: pi-5rwd7
 "#;
     let printed = align(&out.finish());
-    // The width of the Age column follows its widest cell; everything else is to the letter.
-    let squeeze = |text: &str| {
+    // Ignore spacing in the Events table, whose Age column varies in width. All other lines must
+    // match exactly.
+    let normalize = |text: &str| {
         text.lines()
             .map(|l| {
                 if l.contains("----") || l.contains("Message") || l.contains("14m") {
@@ -81,11 +82,11 @@ Events:
             })
             .collect::<Vec<_>>()
     };
-    assert_eq!(squeeze(&printed), squeeze(expected), "{printed}");
+    assert_eq!(normalize(&printed), normalize(expected), "{printed}");
 }
 
 #[test]
-fn lines_of_a_job_come_and_go_with_its_fields() {
+fn prints_optional_job_fields_only_when_set() {
     for (change, present, absent) in [
         (json!({"spec": {"completionMode": "Indexed"}, "status": {"completedIndexes": "0-3"}}), "Completed Indexes:  0-3", "TTL"),
         (
@@ -103,8 +104,8 @@ fn lines_of_a_job_come_and_go_with_its_fields() {
     ] {
         let mut object = pi();
         merge(&mut object, &change);
-        let mut out = Text::default();
-        job::job(&object, &mut out);
+        let mut out = Description::default();
+        job::describe_job(&object, &mut out);
         let text = align(&out.finish());
         assert!(text.contains(present) && !text.contains(absent), "{present}\n{text}");
     }
@@ -118,11 +119,11 @@ fn merge(target: &mut Value, change: &Value) {
 }
 
 #[test]
-fn cron_jobs_and_pods() {
+fn describes_cron_jobs_and_pods() {
     let cron = json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {"schedule": "* * * * *", "concurrencyPolicy": "Allow", "suspend": false,
         "jobTemplate": {"spec": {"template": {"spec": {"containers": []}}}}}, "status": {"active": [{"name": "c-1"}]}});
-    let mut out = Text::default();
-    job::cron_job(&cron, &mut out);
+    let mut out = Description::default();
+    job::describe_cron_job(&cron, &mut out);
     let text = align(&out.finish());
     for line in [
         "Schedule:                      * * * * *",
@@ -136,8 +137,8 @@ fn cron_jobs_and_pods() {
             "env": [{"name": "A", "value": "b"}], "resources": {"limits": {"cpu": "1"}}, "volumeMounts": [{"name": "v", "mountPath": "/m", "readOnly": true}]}],
             "resources": {"limits": {"memory": "1Gi"}}, "volumes": [{"name": "v", "emptyDir": {}}]},
         "status": {"phase": "Failed", "hostIP": "127.0.0.1", "containerStatuses": [{"name": "c", "restartCount": 2, "state": {"terminated": {"exitCode": 3, "reason": "Error"}}}]}});
-    let mut out = Text::default();
-    pod::pod(&failed, &mut out);
+    let mut out = Description::default();
+    pod::describe_pod(&failed, &mut out);
     let text = align(&out.finish());
     for part in [
         "Node:             here/127.0.0.1",
@@ -151,14 +152,14 @@ fn cron_jobs_and_pods() {
         "Type: EmptyDir (a temporary directory that shares a pod's lifetime)",
         "SizeLimit: <unset>",
     ] {
-        let squeezed = |s: &str| s.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(squeezed(&text).contains(&squeezed(part)), "{part}\n{text}");
+        let normalize = |s: &str| s.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(normalize(&text).contains(&normalize(part)), "{part}\n{text}");
     }
 }
 
 #[test]
-fn annotations_of_several_lines_stand_below_their_keys() {
-    let mut out = Text::default();
+fn prints_multiline_annotations_below_key() {
+    let mut out = Description::default();
     out.annotations(0, &json!({"a": "v\n", "b": "first\n\n  third\n", "c": format!("x\n{}", "L".repeat(139)), "d": ""}));
     out.line(0, "Status", "Pending");
     let expected = format!(
@@ -179,7 +180,7 @@ Status:       Pending
 }
 
 #[test]
-fn a_container_as_kubectl_shows_it() {
+fn container_output_matches_kubectl() {
     let probe = |kind: &str, action: Value| {
         let mut probe = json!({"timeoutSeconds": 1, "periodSeconds": 10, "successThreshold": 1, "failureThreshold": 3});
         probe[kind] = action;
@@ -202,9 +203,9 @@ fn a_container_as_kubectl_shows_it() {
     let second = json!({"name": "d", "image": "i",
         "livenessProbe": probe("httpGet", json!({"scheme": "HTTPS", "host": "h.example", "path": "/a b?x=y", "port": "web"})),
         "readinessProbe": probe("grpc", json!({"port": 9, "service": "svc"}))});
-    let mut out = Text::default();
-    let pod = Live { metadata: &json!({"name": "df"}), statuses: &Value::Null };
-    containers(0, "Containers", &json!([first, second]), Some(pod), &mut out);
+    let mut out = Description::default();
+    let pod = LivePod { metadata: &json!({"name": "df"}), statuses: &Value::Null };
+    describe_containers(0, "Containers", &json!([first, second]), Some(pod), &mut out);
     let expected = "Containers:
   c:
     Image:      i
@@ -241,17 +242,17 @@ fn a_container_as_kubectl_shows_it() {
 }
 
 #[test]
-fn config_maps_and_secrets_as_kubectl_shows_them() {
+fn config_map_and_secret_output_matches_kubectl() {
     let object = json!({"metadata": {"name": "o", "namespace": "n"}, "type": "Opaque",
         "data": {"ca.crt": "one\ntwo\n", "b": "eA=="}, "binaryData": {"bin": "AAECAw=="}});
     let heading = "Name:         o\nNamespace:    n\nLabels:       <none>\nAnnotations:  <none>\n\n";
-    let mut out = Text::default();
-    data::config_map(&object, &mut out);
+    let mut out = Description::default();
+    data::describe_config_map(&object, &mut out);
     let expected = "Data\n====\nb:\n----\neA==\n\nca.crt:\n----\none\ntwo\n\n\n\nBinaryData\n====\nbin: 4 bytes\n\n";
     assert_eq!(align(&out.finish()), format!("{heading}{expected}"));
     let secret = json!({"metadata": object["metadata"], "type": "Opaque", "data": {"password": "MTIzNDU=", "b": "eA=="}});
-    let mut out = Text::default();
-    data::secret(&secret, &mut out);
+    let mut out = Description::default();
+    data::describe_secret(&secret, &mut out);
     let expected = "Type:  Opaque\n\nData\n====\nb:         1 bytes\npassword:  5 bytes\n";
     assert_eq!(align(&out.finish()), format!("{heading}{expected}"));
 }

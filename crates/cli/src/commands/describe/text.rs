@@ -1,53 +1,54 @@
-//! Lines of a description: `Name:<tab>value`, with depth. In: names and values. Out: text with tabs for `align`. Never: JSON shapes of a
-//! kind.
+//! A builder and formatting helpers for `describe` output.
 
 use serde_json::Value;
 
-/// Lines of annotations are cut after so many characters, as in the Jobs page.
-const ANNOTATION_CHARACTERS: usize = 138;
+/// Annotation lines are truncated to this many characters, as on the Jobs page.
+const MAX_ANNOTATION_LENGTH: usize = 138;
 
+/// Accumulates indented, tab-separated lines for `align`.
 #[derive(Default)]
-pub struct Text(String);
+pub struct Description(String);
 
-impl Text {
-    /// `  Name:<tab>value` at a depth of two spaces each.
+impl Description {
+    /// Writes `Name:<tab>value`, indented by two spaces per level of `depth`.
     pub fn line(&mut self, depth: usize, name: &str, value: impl AsRef<str>) {
         let value = value.as_ref();
         self.raw(depth, &if value.is_empty() && !name.is_empty() { format!("{name}:") } else { format!("{name}:\t{value}") });
     }
 
-    /// A line of its own.
+    /// Writes an indented line verbatim.
     pub fn raw(&mut self, depth: usize, text: &str) {
         self.0.push_str(&"  ".repeat(depth));
         self.0.push_str(text);
         self.0.push('\n');
     }
 
-    /// `Labels:<tab>a=b` and the others below it.
+    /// Writes a map as one `key=value` per line.
     pub fn map(&mut self, depth: usize, name: &str, map: &Value) {
         self.entries(depth, name, pairs(map).into_iter().map(|(k, v)| format!("{k}={v}")).collect());
     }
 
-    /// Like `map`, with `key: value`. A long value, or one of several lines, stands below its key, each line shortened.
+    /// Writes annotations as `key: value`. Long or multi-line values go below their key, with each
+    /// line truncated.
     pub fn annotations(&mut self, depth: usize, map: &Value) {
         let entries = pairs(map).into_iter().map(|(key, value)| {
             let value = value.trim_end();
-            if value.chars().count() + key.len() <= ANNOTATION_CHARACTERS && !value.contains('\n') {
+            if value.chars().count() + key.len() <= MAX_ANNOTATION_LENGTH && !value.contains('\n') {
                 return format!("{key}: {value}");
             }
-            let below: String = value.split('\n').map(|line| format!("\n{}\t  {}", "  ".repeat(depth), shortened(line))).collect();
-            format!("{key}:{below}")
+            let body: String = value.split('\n').map(|line| format!("\n{}\t  {}", "  ".repeat(depth), truncate(line))).collect();
+            format!("{key}:{body}")
         });
         self.entries(depth, "Annotations", entries.collect());
     }
 
-    /// A name and several values below each other; `<none>` without any.
+    /// Writes a name and one value per line, or `<none>` if there are no values.
     pub fn entries(&mut self, depth: usize, name: &str, values: Vec<String>) {
         if values.is_empty() {
             return self.line(depth, name, "<none>");
         }
-        for (at, value) in values.iter().enumerate() {
-            if at == 0 {
+        for (index, value) in values.iter().enumerate() {
+            if index == 0 {
                 self.line(depth, name, value);
             } else {
                 self.raw(depth, &format!("\t{value}"));
@@ -55,8 +56,8 @@ impl Text {
         }
     }
 
-    /// `Title:<tab><none>`, or the title and one line each below.
-    pub fn below(&mut self, title: &str, lines: Vec<String>) {
+    /// Writes a title with indented lines below it, or `<none>` if there are no lines.
+    pub fn section(&mut self, title: &str, lines: Vec<String>) {
         if lines.is_empty() {
             return self.line(0, title, "<none>");
         }
@@ -66,17 +67,18 @@ impl Text {
         }
     }
 
+    /// Returns the unaligned text.
     pub fn finish(self) -> String {
         self.0
     }
 }
 
-fn shortened(line: &str) -> String {
-    let short: String = line.chars().take(ANNOTATION_CHARACTERS).collect();
+fn truncate(line: &str) -> String {
+    let short: String = line.chars().take(MAX_ANNOTATION_LENGTH).collect();
     if short.len() < line.len() { format!("{short}...") } else { short }
 }
 
-/// Entries in alphabetical order.
+/// Returns the entries of a JSON object, sorted by key.
 pub fn pairs(map: &Value) -> Vec<(String, String)> {
     let mut pairs: Vec<(String, String)> = map
         .as_object()
@@ -88,7 +90,7 @@ pub fn pairs(map: &Value) -> Vec<(String, String)> {
     pairs
 }
 
-/// A scalar as text; empty when absent.
+/// Formats a scalar without quotes. Null becomes an empty string.
 pub fn scalar(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
@@ -97,8 +99,9 @@ pub fn scalar(value: &Value) -> String {
     }
 }
 
-/// RFC 3339 -> RFC 1123 with a numeric zone (`Mon, 02 Dec 2019 15:20:11 +0000`); other text stays.
-pub fn time(value: &Value) -> String {
+/// Converts RFC 3339 to RFC 1123 with a numeric zone (`Mon, 02 Dec 2019 15:20:11 +0000`). Invalid
+/// input is returned unchanged.
+pub fn format_time(value: &Value) -> String {
     let text = scalar(value);
     match text.parse::<jiff::Timestamp>() {
         Ok(time) => time.strftime("%a, %d %b %Y %H:%M:%S +0000").to_string(),
@@ -106,13 +109,13 @@ pub fn time(value: &Value) -> String {
     }
 }
 
-/// Seconds between two RFC 3339 times, in short form.
-pub fn between(from: &Value, to: &Value) -> Option<String> {
+/// Formats the time between two RFC 3339 timestamps, such as `65s`.
+pub fn format_elapsed(from: &Value, to: &Value) -> Option<String> {
     let parse = |value: &Value| value.as_str()?.parse::<jiff::Timestamp>().ok();
-    Some(piecework_api::duration::human(parse(to)?.as_second() - parse(from)?.as_second()))
+    Some(piecework_api::duration::format_human(parse(to)?.as_second() - parse(from)?.as_second()))
 }
 
-/// `Job/pi` for the controlling owner.
+/// Returns the controlling owner as `Kind/name`.
 pub fn controlled_by(object: &Value) -> Option<String> {
     let owners = object["metadata"]["ownerReferences"].as_array()?;
     let owner = owners.iter().find(|owner| owner["controller"] == true)?;

@@ -1,13 +1,13 @@
-//! Volumes of a Pod or a template, in kubectl's words. In: `spec.volumes`. Out: lines. Never: the objects that the volumes name.
+//! Describes volumes in kubectl's format.
 
 use super::{
     template::name_indent,
-    text::{Text, pairs, scalar},
+    text::{Description, pairs, scalar},
 };
 use serde_json::Value;
 
-/// Each volume with its source.
-pub fn volumes(depth: usize, volumes: &Value, out: &mut Text) {
+/// Writes each entry of `spec.volumes` with its source.
+pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
     let volumes: Vec<&Value> = volumes.as_array().into_iter().flatten().collect();
     if volumes.is_empty() {
         return out.line(depth, "Volumes", "<none>");
@@ -16,12 +16,12 @@ pub fn volumes(depth: usize, volumes: &Value, out: &mut Text) {
     for volume in volumes {
         out.raw(0, &format!("{}{}:", name_indent(depth), scalar(&volume["name"])));
         for (kind, source) in volume.as_object().into_iter().flatten().filter(|(key, _)| *key != "name") {
-            source_of(kind, source, out);
+            describe_source(kind, source, out);
         }
     }
 }
 
-fn source_of(kind: &str, source: &Value, out: &mut Text) {
+fn describe_source(kind: &str, source: &Value, out: &mut Description) {
     let mut field = |name: &str, value: String| out.line(2, name, value);
     let optional = |source: &Value| (source["optional"] == true).to_string();
     match kind {

@@ -1,17 +1,18 @@
-//! Ctrl-C: the Jobs of the run are deleted, and we stay until their Pods are gone. Once more: they are ended at once.
+//! Ctrl-C handling for `piecework run`.
 //!
-//! In: the created Jobs, further interrupts. Out: exit code 130. Never: returns while a Pod is there, unless a named timeout passes.
+//! The first interrupt deletes the Jobs and waits for their Pods to terminate. A second one
+//! force-deletes the Pods. Both waits have a timeout.
 
 use super::{
     INTERRUPTED,
     follow::Follower,
     progress::Progress,
-    submit::{Created, delete},
+    submit::{CreatedJob, delete},
 };
 use crate::Context;
-use crate::commands::delete::gone;
+use crate::commands::delete::wait_for_deletion;
 use crate::error::Failure;
-use crate::limits::{CLEARING_UP_TIMEOUT, DELETIONS_AT_ONCE, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT};
+use crate::limits::{CLEANUP_TIMEOUT, MAX_CONCURRENT_DELETES, INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT};
 use crate::watcher::{Change, follow, list};
 use futures::{Stream, StreamExt, future::join};
 use serde_json::json;
@@ -23,44 +24,45 @@ use std::{
 };
 use tokio::time::{sleep, timeout};
 
+/// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
 pub async fn stop(
     context: &Context,
-    jobs: &[Created],
+    jobs: &[CreatedJob],
     mut follower: Option<Follower>,
     mut interrupts: Pin<&mut impl Stream<Item = ()>>,
     progress: &mut Progress,
 ) -> u8 {
     if !jobs.is_empty() {
-        let patience = jobs.iter().filter_map(|job| job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()).max();
-        let patience = patience.unwrap_or_default();
-        progress.state(format!("interrupted: deleting the Job; its Pods have {patience} s to end (Ctrl-C ends them at once)"));
-        // A finalizer of somebody else's, or a server that is silent, must not outlast the user's patience.
-        let at_once = async {
+        let grace_period = jobs.iter().filter_map(|job| job.job["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_i64()).max();
+        let grace_period = grace_period.unwrap_or_default();
+        progress.set_status(format!("interrupted: deleting the Job; waiting up to {grace_period}s for its Pods to exit (press Ctrl-C again to force)"));
+        // Bound the wait, in case of a third-party finalizer or an unresponsive server.
+        let force_stop = async {
             interrupts.next().await;
-            let _ = timeout(CLEARING_UP_TIMEOUT, join(end_now(context, jobs), pending::<()>())).await;
+            let _ = timeout(CLEANUP_TIMEOUT, join(force_delete_pods(context, jobs), pending::<()>())).await;
         };
         let removal = async {
             tokio::select! {
                 biased;
                 result = remove(context, jobs) => Some(result),
                 () = sleep(INTERRUPT_TIMEOUT) => None,
-                () = at_once => None,
+                () = force_stop => None,
             }
         };
         let removed = tokio::select! {
             biased;
             removed = removal => removed,
-            never = print_on(follower.as_mut(), progress) => match never {},
+            never = keep_printing(follower.as_mut(), progress) => match never {},
         };
         if let Some(follower) = &mut follower
-            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_rest(follower, progress)).await.is_err()
+            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, print_remaining(follower, progress)).await.is_err()
         {
             progress.note("not all logs were printed");
         }
         match removed {
             Some(Ok(())) => {}
-            Some(Err(failure)) => progress.note(&format!("the Job could not be removed: {failure}")),
-            None => progress.note("the Job or its Pods are still there"),
+            Some(Err(failure)) => progress.note(&format!("failed to delete the Job: {failure}")),
+            None => progress.note("timed out waiting for the Job and its Pods to be deleted"),
         }
     }
     progress.finish();
@@ -68,20 +70,20 @@ pub async fn stop(
     INTERRUPTED
 }
 
-/// Containers say their last words while they end.
-async fn print_on(follower: Option<&mut Follower>, progress: &mut Progress) -> Infallible {
+/// Prints the logs that containers write during shutdown.
+async fn keep_printing(follower: Option<&mut Follower>, progress: &mut Progress) -> Infallible {
     if let Some(follower) = follower {
-        // If nobody reads them, the removal goes on.
+        // A closed stdout must not stop the deletion.
         while follower.print_next(progress).await.is_ok() {}
     }
     pending().await
 }
 
-async fn print_rest(follower: &mut Follower, progress: &mut Progress) {
+async fn print_remaining(follower: &mut Follower, progress: &mut Progress) {
     while !follower.has_printed_all() && follower.print_next(progress).await.is_ok() {}
 }
 
-async fn remove(context: &Context, jobs: &[Created]) -> Result<(), Failure> {
+async fn remove(context: &Context, jobs: &[CreatedJob]) -> Result<(), Failure> {
     for job in jobs {
         match delete(context, job).await {
             Ok(()) => {}
@@ -90,39 +92,40 @@ async fn remove(context: &Context, jobs: &[Created]) -> Result<(), Failure> {
         }
     }
     for job in jobs {
-        gone(context, &job.object, &job.uid, None).await?;
-        pods_gone(context, job).await?;
+        wait_for_deletion(context, &job.object, &job.uid, None).await?;
+        wait_for_pod_deletion(context, job).await?;
     }
     Ok(())
 }
 
-/// Without time to end in order. What fails here ends by itself a little later.
-async fn end_now(context: &Context, jobs: &[Created]) {
+/// Deletes the Pods without a grace period. Errors are ignored, because graceful deletion is
+/// already under way.
+async fn force_delete_pods(context: &Context, jobs: &[CreatedJob]) {
     for job in jobs {
-        let Ok((pods, _)) = list(&context.server, &job.pods).await else { continue };
-        let end = async |pod: &serde_json::Value| {
+        let Ok((pods, _)) = list(&context.server, &job.pods_path).await else { continue };
+        let force_delete = async |pod: &serde_json::Value| {
             let path = format!("/api/v1/namespaces/{}/pods/{}", job.object.namespace, pod["metadata"]["name"].as_str().unwrap_or_default());
             let _ = context.server.delete(&path, &json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0})).await;
         };
-        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod))).for_each_concurrent(DELETIONS_AT_ONCE, end).await;
+        futures::stream::iter(pods.iter().filter(|pod| job.owns(pod))).for_each_concurrent(MAX_CONCURRENT_DELETES, force_delete).await;
     }
 }
 
-async fn pods_gone(context: &Context, job: &Created) -> Result<(), Failure> {
-    let mut changes = pin!(follow(&context.server, &job.pods));
-    let mut left: BTreeSet<String> = BTreeSet::new();
+async fn wait_for_pod_deletion(context: &Context, job: &CreatedJob) -> Result<(), Failure> {
+    let mut changes = pin!(follow(&context.server, &job.pods_path));
+    let mut remaining: BTreeSet<String> = BTreeSet::new();
     while let Some(change) = changes.next().await {
         let uid = |pod: &serde_json::Value| pod["metadata"]["uid"].as_str().unwrap_or_default().to_string();
         match change? {
-            Change::Listed(pods) => left = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect(),
+            Change::Listed(pods) => remaining = pods.iter().filter(|pod| job.owns(pod)).map(uid).collect(),
             Change::Changed(pod) if job.owns(&pod) => {
-                left.insert(uid(&pod));
+                remaining.insert(uid(&pod));
             }
             Change::Changed(pod) | Change::Deleted(pod) => {
-                left.remove(&uid(&pod));
+                remaining.remove(&uid(&pod));
             }
         }
-        if left.is_empty() {
+        if remaining.is_empty() {
             break;
         }
     }

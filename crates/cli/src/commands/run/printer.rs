@@ -1,7 +1,7 @@
-//! What a run prints, written by a thread of its own.
+//! Writes the output of a run, in order, from a dedicated thread.
 //!
-//! In: output, notes and states. Out: the same in their order; whether more should come. Never: a run that cannot be interrupted because
-//! nobody reads its pipe; output after a write of it has failed.
+//! This keeps the run interruptible when stdout blocks. After a write error, further stdout output
+//! is discarded.
 
 use std::{io, time::Duration};
 
@@ -11,27 +11,28 @@ use tokio::sync::{mpsc, watch};
 use crate::error::Failure;
 use crate::terminal::Terminal;
 
-/// How often the moving line moves.
+/// The spinner's redraw interval.
 const TICK: Duration = Duration::from_millis(120);
 
-pub enum Print {
-    /// For stdout.
+/// A unit of output for the printer thread.
+pub enum Message {
+    /// Bytes for stdout.
     Output(Vec<u8>),
-    /// A line on stderr that stays.
+    /// A permanent line on stderr.
     Note(String),
-    /// The moving line, or where there is none, a note.
+    /// The spinner's message. Printed as a note if there is no spinner.
     State(String),
-    /// The moving line goes away.
+    /// Clears the spinner.
     Finish,
 }
 
-impl Print {
-    /// What it takes while it waits.
+impl Message {
+    /// Returns the memory that the message occupies in the queue.
     fn bytes(&self) -> usize {
         let content = match self {
-            Print::Output(bytes) => bytes.len(),
-            Print::Note(text) | Print::State(text) => text.len(),
-            Print::Finish => 0,
+            Message::Output(bytes) => bytes.len(),
+            Message::Note(text) | Message::State(text) => text.len(),
+            Message::Finish => 0,
         };
         size_of::<Self>() + content
     }
@@ -40,44 +41,49 @@ impl Print {
 #[derive(Default)]
 struct Backlog {
     bytes: usize,
-    /// Of stdout, until somebody was told.
+    /// A stdout error that has not been reported yet.
     failure: Option<Failure>,
 }
 
-/// The thread ends when this is dropped and all is written.
+/// A handle to the printer thread. When it is dropped, the thread drains the queue and exits.
 pub struct Printer {
-    /// Bounded by those who wait for `down_to`.
-    queue: mpsc::UnboundedSender<Print>,
+    /// Callers apply backpressure with `drain_to`.
+    queue: mpsc::UnboundedSender<Message>,
     backlog: watch::Sender<Backlog>,
 }
 
 impl Printer {
+    /// Spawns the printer thread.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the thread cannot be spawned.
     pub fn start(terminal: Terminal) -> io::Result<Self> {
-        let ((queue, prints), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
-        let writer = Writer { bar: terminal.interactive.then(moving_line), terminal, backlog: backlog.clone(), has_failed: false };
-        std::thread::Builder::new().name("printer".into()).spawn(move || writer.run(prints))?;
+        let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
+        let writer = Writer { bar: terminal.interactive.then(new_spinner), terminal, backlog: backlog.clone(), has_failed: false };
+        std::thread::Builder::new().name("printer".into()).spawn(move || writer.run(messages))?;
         Ok(Printer { queue, backlog })
     }
 
-    /// Never waits.
-    pub fn print(&self, print: Print) {
-        // Nobody waits for it to grow.
+    /// Queues a message without blocking.
+    pub fn send(&self, message: Message) {
+        // Do not notify: waiters only care about a shrinking backlog.
         self.backlog.send_if_modified(|backlog| {
-            backlog.bytes += print.bytes();
+            backlog.bytes += message.bytes();
             false
         });
-        // The thread lives as long as the queue.
-        let _ = self.queue.send(print);
+        // The thread runs until the sender is dropped.
+        let _ = self.queue.send(message);
     }
 
-    /// Returns when no more than so many bytes wait.
-    pub async fn down_to(&self, bytes: usize) {
+    /// Waits until at most `bytes` are queued.
+    pub async fn drain_to(&self, bytes: usize) {
         if self.backlog.borrow().bytes > bytes {
-            self.until(|backlog| backlog.bytes <= bytes).await;
+            self.wait_until(|backlog| backlog.bytes <= bytes).await;
         }
     }
 
-    /// Why stdout takes nothing any more, once.
+    /// Takes the pending stdout error, if any.
     pub fn take_failure(&self) -> Option<Failure> {
         let mut failure = None;
         self.backlog.send_if_modified(|backlog| {
@@ -87,20 +93,20 @@ impl Printer {
         failure
     }
 
-    /// Returns when there is a failure to take.
-    pub async fn failed(&self) {
-        self.until(|backlog| backlog.failure.is_some()).await;
+    /// Waits until a stdout error is pending.
+    pub async fn wait_for_failure(&self) {
+        self.wait_until(|backlog| backlog.failure.is_some()).await;
     }
 
-    async fn until(&self, holds: impl FnMut(&Backlog) -> bool) {
-        // We hold a sender ourselves.
-        let _ = self.backlog.subscribe().wait_for(holds).await;
+    async fn wait_until(&self, condition: impl FnMut(&Backlog) -> bool) {
+        // Cannot fail, because `self` holds a sender.
+        let _ = self.backlog.subscribe().wait_for(condition).await;
     }
 }
 
-fn moving_line() -> ProgressBar {
+fn new_spinner() -> ProgressBar {
     let bar = ProgressBar::new_spinner();
-    // Elapsed time and message; the template is a constant, so it cannot be wrong.
+    // The template is constant, so parsing always succeeds.
     if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
         bar.set_style(style);
     }
@@ -108,7 +114,7 @@ fn moving_line() -> ProgressBar {
     bar
 }
 
-/// The thread's end.
+/// The state of the printer thread.
 struct Writer {
     terminal: Terminal,
     bar: Option<ProgressBar>,
@@ -117,36 +123,36 @@ struct Writer {
 }
 
 impl Writer {
-    fn run(mut self, mut queue: mpsc::UnboundedReceiver<Print>) {
-        let mut prints = Vec::new();
-        while queue.blocking_recv_many(&mut prints, usize::MAX) > 0 {
-            let bytes: usize = prints.iter().map(Print::bytes).sum();
-            // One write for lines that follow each other.
-            prints.dedup_by(|next, before| {
-                let (Print::Output(before), Print::Output(next)) = (before, next) else { return false };
-                before.append(next);
+    fn run(mut self, mut queue: mpsc::UnboundedReceiver<Message>) {
+        let mut messages = Vec::new();
+        while queue.blocking_recv_many(&mut messages, usize::MAX) > 0 {
+            let bytes: usize = messages.iter().map(Message::bytes).sum();
+            // Coalesce consecutive output into one write.
+            messages.dedup_by(|next, previous| {
+                let (Message::Output(previous), Message::Output(next)) = (previous, next) else { return false };
+                previous.append(next);
                 true
             });
-            prints.drain(..).for_each(|print| self.write(print));
+            messages.drain(..).for_each(|message| self.write(message));
             self.backlog.send_modify(|backlog| backlog.bytes -= bytes);
         }
     }
 
-    fn write(&mut self, print: Print) {
-        match (print, &self.bar) {
-            (Print::Output(_), _) if self.has_failed => {}
-            (Print::Output(bytes), _) => match self.above_bar(|| self.terminal.write(&bytes)) {
-                // What a closed terminal does not take is lost: the run ends in order by the SIGHUP that follows, or goes on where that is
-                // ignored.
+    fn write(&mut self, message: Message) {
+        match (message, &self.bar) {
+            (Message::Output(_), _) if self.has_failed => {}
+            (Message::Output(bytes), _) => match self.above_bar(|| self.terminal.write(&bytes)) {
+                // Discard output to a closed terminal. The following SIGHUP stops the run
+                // gracefully, unless the signal is ignored.
                 Ok(()) | Err(Failure::ClosedTerminal) => {}
                 Err(failure) => {
                     self.has_failed = true;
                     self.backlog.send_modify(|backlog| backlog.failure = Some(failure));
                 }
             },
-            (Print::State(text), Some(bar)) => bar.set_message(text),
-            (Print::State(text) | Print::Note(text), _) => self.above_bar(|| self.terminal.error(&text)),
-            (Print::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
+            (Message::State(text), Some(bar)) => bar.set_message(text),
+            (Message::State(text) | Message::Note(text), _) => self.above_bar(|| self.terminal.error(&text)),
+            (Message::Finish, _) => self.bar.take().iter().for_each(ProgressBar::finish_and_clear),
         }
     }
 

@@ -1,68 +1,80 @@
-//! How a run goes, on stderr: a moving line on a terminal, plain lines elsewhere.
-//!
-//! In: short texts. Out: stderr, and log lines on stdout that do not break the moving line. Never: a decision.
+//! Progress reporting for a run: a spinner on a terminal, plain stderr lines otherwise.
 
-use super::printer::{Print, Printer};
+use super::printer::{Message, Printer};
 use crate::error::Failure;
-use crate::limits::UNPRINTED_BYTES;
+use crate::limits::MAX_BUFFERED_OUTPUT_BYTES;
 use crate::terminal::Terminal;
 
-/// Nothing that is said here waits for its reader. Who says much asks for `room` first.
+/// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
+/// output.
 pub struct Progress {
     printer: Printer,
-    shows_output: bool,
-    last: String,
+    stdout_is_terminal: bool,
+    last_status: String,
 }
 
 impl Progress {
+    /// Starts printing to `terminal`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the printer thread cannot be spawned.
     pub fn start(terminal: &Terminal) -> Result<Self, Failure> {
-        let printer = Printer::start(terminal.clone()).map_err(|error| Failure::usage(format!("cannot start a thread: {error}")))?;
-        Ok(Self { printer, shows_output: terminal.shows_output, last: String::new() })
+        let printer = Printer::start(terminal.clone()).map_err(|error| Failure::usage(format!("failed to spawn the output thread: {error}")))?;
+        Ok(Self { printer, stdout_is_terminal: terminal.stdout_is_terminal, last_status: String::new() })
     }
 
-    /// The present state; shown when it differs from the last one.
-    pub fn state(&mut self, text: String) {
-        if text != self.last {
-            self.last.clone_from(&text);
-            self.printer.print(Print::State(text));
+    /// Shows a status line if it differs from the previous one.
+    pub fn set_status(&mut self, text: String) {
+        if text != self.last_status {
+            self.last_status.clone_from(&text);
+            self.printer.send(Message::State(text));
         }
     }
 
-    /// A line that stays.
+    /// Prints a permanent line to stderr.
     pub fn note(&self, text: &str) {
-        self.printer.print(Print::Note(text.to_owned()));
+        self.printer.send(Message::Note(text.to_owned()));
     }
 
-    /// Whether log output goes to a terminal, where the moving line stands below it.
-    pub fn is_read_by_people(&self) -> bool {
-        self.shows_output
+    /// Returns `true` if logs are written to a terminal, above the spinner.
+    pub fn stdout_is_terminal(&self) -> bool {
+        self.stdout_is_terminal
     }
 
-    /// Log output.
+    /// Writes log output to stdout.
     pub fn output(&self, bytes: Vec<u8>) {
-        self.printer.print(Print::Output(bytes));
+        self.printer.send(Message::Output(bytes));
     }
 
-    /// The moving line goes away.
+    /// Clears the spinner.
     pub fn finish(&self) {
-        self.printer.print(Print::Finish);
+        self.printer.send(Message::Finish);
     }
 
-    /// Returns when more may be said. Errors, once: stdout takes nothing any more.
-    pub async fn room(&self) -> Result<(), Failure> {
-        self.printer.down_to(UNPRINTED_BYTES).await;
+    /// Waits until the queue can take more output.
+    ///
+    /// # Errors
+    ///
+    /// Returns a pending stdout error, once.
+    pub async fn wait_for_capacity(&self) -> Result<(), Failure> {
+        self.printer.drain_to(MAX_BUFFERED_OUTPUT_BYTES).await;
         self.printer.take_failure().map_or(Ok(()), Err)
     }
 
-    /// Returns when all is written. Errors: as of `room`.
+    /// Waits until all output is written.
+    ///
+    /// # Errors
+    ///
+    /// Returns a pending stdout error, once.
     pub async fn flush(&self) -> Result<(), Failure> {
-        self.printer.down_to(0).await;
-        self.room().await
+        self.printer.drain_to(0).await;
+        self.wait_for_capacity().await
     }
 
-    /// Returns when `room` has an error to tell.
-    pub async fn failed(&self) {
-        self.printer.failed().await;
+    /// Waits until a stdout error is pending.
+    pub async fn wait_for_failure(&self) {
+        self.printer.wait_for_failure().await;
     }
 }
 
@@ -71,10 +83,10 @@ mod tests {
     use super::*;
     use std::io;
 
-    /// Every write fails with this error number.
-    struct Broken(i32);
+    /// Fails every write with the given errno.
+    struct FailingWriter(i32);
 
-    impl io::Write for Broken {
+    impl io::Write for FailingWriter {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::Error::from_raw_os_error(self.0))
         }
@@ -85,15 +97,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_closed_terminal_is_no_reason_to_stop() {
+    async fn ignores_only_closed_terminal_errors() {
         const EIO: i32 = 5;
         const ENOSPC: i32 = 28;
-        for (shows_output, error, goes_on) in [(true, EIO, true), (false, EIO, false), (true, ENOSPC, false)] {
-            let mut terminal = Terminal::new(Broken(error), io::sink());
-            terminal.shows_output = shows_output;
-            let progress = Progress::start(&terminal).expect("a thread");
+        for (stdout_is_terminal, error, is_ignored) in [(true, EIO, true), (false, EIO, false), (true, ENOSPC, false)] {
+            let mut terminal = Terminal::new(FailingWriter(error), io::sink());
+            terminal.stdout_is_terminal = stdout_is_terminal;
+            let progress = Progress::start(&terminal).expect("printer thread starts");
             progress.output(b"x\n".into());
-            assert_eq!(progress.flush().await.is_ok(), goes_on, "{shows_output} {error}");
+            assert_eq!(progress.flush().await.is_ok(), is_ignored, "{stdout_is_terminal} {error}");
         }
     }
 }

@@ -1,35 +1,36 @@
-//! A Job with a short `ttlSecondsAfterFinished` would be gone, with its outcome and its logs, before the run has read them.
+//! Extends a short `ttlSecondsAfterFinished` until the run has read the Job's outcome and logs.
 //!
-//! In: a Job before its creation; the Jobs of a run that has printed all. Out: a longer time meanwhile, and then their own again.
-//! Never: a Job without one that had one: it goes also if the run is killed.
+//! The TTL is extended instead of removed, so the Job is still cleaned up if the run is killed.
 
-use super::{Request, progress::Progress, submit::Created};
+use super::{Request, progress::Progress, submit::CreatedJob};
 use crate::{
     Context,
-    limits::{CLEARING_UP_TIMEOUT, FOLLOWED_TIME_TO_LIVE_SECONDS},
+    limits::{CLEANUP_TIMEOUT, MIN_RUN_TTL_SECONDS},
 };
 use serde_json::{Value, json};
 
 const FIELD: &str = "ttlSecondsAfterFinished";
 
-/// Out: the Job's own time, if it was too short. One that is not valid stays, for the server to refuse.
-pub fn lengthen(job: &mut Value) -> Option<u64> {
+/// Extends a short TTL and returns the original value. Invalid values are left for the server to
+/// reject.
+pub fn extend(job: &mut Value) -> Option<u64> {
     let field = job.get_mut("spec")?.get_mut(FIELD)?;
-    let own = field.as_u64().filter(|seconds| *seconds < FOLLOWED_TIME_TO_LIVE_SECONDS)?;
-    *field = json!(FOLLOWED_TIME_TO_LIVE_SECONDS);
-    Some(own)
+    let original = field.as_u64().filter(|seconds| *seconds < MIN_RUN_TTL_SECONDS)?;
+    *field = json!(MIN_RUN_TTL_SECONDS);
+    Some(original)
 }
 
-/// A server of the run's own takes its Jobs along anyway.
-pub async fn give_back(context: &Context, request: &Request, jobs: &[Created], progress: &Progress) {
-    for job in jobs.iter().filter(|_| !request.is_own_server) {
-        let Some(own) = job.own_time_to_live else { continue };
-        let (path, patch) = (job.object.path(), json!({"metadata": {"uid": job.uid}, "spec": {FIELD: own}}));
-        let stays = |why: &str| progress.note(&format!("{} stays for {FOLLOWED_TIME_TO_LIVE_SECONDS} s: {why}", job.object.title()));
-        match tokio::time::timeout(CLEARING_UP_TIMEOUT, context.server.merge_patch(&path, &patch)).await {
-            Ok(Err(failure)) if !failure.is_not_found() => stays(&failure.to_string()),
+/// Restores the original TTLs. Does nothing on an ephemeral server, whose Jobs are discarded
+/// anyway.
+pub async fn restore(context: &Context, request: &Request, jobs: &[CreatedJob], progress: &Progress) {
+    for job in jobs.iter().filter(|_| !request.is_ephemeral_server) {
+        let Some(original) = job.original_ttl else { continue };
+        let (path, patch) = (job.object.path(), json!({"metadata": {"uid": job.uid}, "spec": {FIELD: original}}));
+        let report = |reason: &str| progress.note(&format!("failed to restore the TTL of {}; it will be kept for {MIN_RUN_TTL_SECONDS}s: {reason}", job.object.qualified_name()));
+        match tokio::time::timeout(CLEANUP_TIMEOUT, context.server.merge_patch(&path, &patch)).await {
+            Ok(Err(failure)) if !failure.is_not_found() => report(&failure.to_string()),
             Ok(_) => {}
-            Err(_) => return stays("the server does not answer"),
+            Err(_) => return report("the request timed out"),
         }
     }
 }

@@ -1,12 +1,17 @@
-//! Template and value -> text. In: nodes. Out: what they find, in the value's order. Never: a copy of the value.
+//! Evaluates parsed JSONPath templates.
 
 use super::{Comparison, Node, Operand, Step};
 use serde_json::Value;
 use std::cmp::Ordering;
 
-/// Bytes of output beyond which a template is stopped: nested ranges can multiply.
+/// Limits the output, which nested ranges can multiply.
 const MAX_OUTPUT_BYTES: usize = 256 << 20;
 
+/// Renders `nodes` against `value`.
+///
+/// # Errors
+///
+/// Fails if a path cannot be evaluated or the output exceeds `MAX_OUTPUT_BYTES`.
 pub fn print(nodes: &[Node], value: &Value) -> Result<String, String> {
     let mut out = String::new();
     print_into(nodes, value, value, &mut out)?;
@@ -18,8 +23,8 @@ fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -
         match node {
             Node::Text(text) => out.push_str(text),
             Node::Path(steps) => {
-                for (at, found) in find(steps, root, current)?.into_iter().enumerate() {
-                    if at > 0 {
+                for (position, found) in find(steps, root, current)?.into_iter().enumerate() {
+                    if position > 0 {
                         out.push(' ');
                     }
                     match found {
@@ -31,7 +36,7 @@ fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -
             }
             Node::Range(steps, body) => {
                 for found in find(steps, root, current)? {
-                    // `{range .items}` without [*] goes over the elements too.
+                    // `{range .items}` iterates over the elements even without `[*]`.
                     match found {
                         Value::Array(items) => {
                             for item in items {
@@ -50,7 +55,11 @@ fn print_into(nodes: &[Node], root: &Value, current: &Value, out: &mut String) -
     Ok(())
 }
 
-/// The values a path leads to.
+/// Returns the values that a path selects.
+///
+/// # Errors
+///
+/// Fails if an index is out of bounds or a slice step is not positive.
 pub fn find<'a>(steps: &[Step], root: &'a Value, current: &'a Value) -> Result<Vec<&'a Value>, String> {
     let mut found = vec![current];
     let mut descended = false;
@@ -65,33 +74,33 @@ pub fn find<'a>(steps: &[Step], root: &'a Value, current: &'a Value) -> Result<V
     Ok(found)
 }
 
-/// `lenient`: after `..` an index that does not fit is no error.
+/// Applies one step. `lenient` is set after `..` and ignores out-of-bounds indexes.
 fn apply<'a>(step: &Step, root: &'a Value, value: &'a Value, lenient: bool, out: &mut Vec<&'a Value>) -> Result<(), String> {
     match step {
         Step::Root => out.push(root),
         Step::Field(name) => out.extend(value.get(name.as_str())),
         Step::Index(index) => {
             let Some(items) = value.as_array() else { return Ok(()) };
-            let at = if *index < 0 { items.len() as i64 + index } else { *index };
-            match usize::try_from(at).ok().and_then(|at| items.get(at)) {
+            let position = if *index < 0 { items.len() as i64 + index } else { *index };
+            match usize::try_from(position).ok().and_then(|position| items.get(position)) {
                 Some(item) => out.push(item),
                 None if lenient => {}
                 None => return Err(format!("array index out of bounds: index {index}, length {}", items.len())),
             }
         }
-        Step::Slice(from, to, by) => {
+        Step::Slice(from, to, stride) => {
             let Some(items) = value.as_array() else { return Ok(()) };
             let length = items.len() as i64;
-            let place = |index: i64| if index < 0 { (length + index).max(0) } else { index.min(length) };
-            let by = by.unwrap_or(1);
-            if by <= 0 {
+            let clamp = |index: i64| if index < 0 { (length + index).max(0) } else { index.min(length) };
+            let stride = stride.unwrap_or(1);
+            if stride <= 0 {
                 return Err("the step of a slice must be positive".into());
             }
-            let mut at = place(from.unwrap_or(0));
-            let end = place(to.unwrap_or(length));
-            while at < end {
-                out.push(&items[at as usize]);
-                at = at.saturating_add(by);
+            let mut position = clamp(from.unwrap_or(0));
+            let end = clamp(to.unwrap_or(length));
+            while position < end {
+                out.push(&items[position as usize]);
+                position = position.saturating_add(stride);
             }
         }
         Step::All => match value {
@@ -130,9 +139,9 @@ fn descend<'a>(value: &'a Value, out: &mut Vec<&'a Value>) {
 }
 
 fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, root: &Value, item: &Value) -> Result<bool, String> {
-    let left = operand(left, root, item)?;
+    let left = evaluate_operand(left, root, item)?;
     let Some((comparison, right)) = comparison else { return Ok(!left.is_empty()) };
-    let right = operand(right, root, item)?;
+    let right = evaluate_operand(right, root, item)?;
     let (Some(left), Some(right)) = (left.first(), right.first()) else { return Ok(false) };
     let order = match (left, right) {
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
@@ -149,7 +158,7 @@ fn matches(left: &Operand, comparison: Option<&(Comparison, Operand)>, root: &Va
     })
 }
 
-fn operand<'a>(operand: &'a Operand, root: &'a Value, item: &'a Value) -> Result<Vec<&'a Value>, String> {
+fn evaluate_operand<'a>(operand: &'a Operand, root: &'a Value, item: &'a Value) -> Result<Vec<&'a Value>, String> {
     match operand {
         Operand::Literal(value) => Ok(vec![value]),
         Operand::Path(steps) => find(steps, root, item),

@@ -1,6 +1,6 @@
-//! JSONPath templates as kubectl's users type them: `{.items[*].metadata.name}`, filters, ranges, slices, quoted text.
+//! kubectl-style JSONPath templates, such as `{.items[*].metadata.name}`.
 //!
-//! In: a template and a value. Out: text or the values found. Never: functions, scripts, unbounded recursion.
+//! Filters, ranges, slices and quoted text are supported. Functions and script expressions are not.
 
 mod evaluate;
 mod parse;
@@ -10,7 +10,7 @@ mod tests;
 
 use serde_json::Value;
 
-/// Nesting of ranges and length of a path beyond which a template is refused.
+/// The maximum path length and range nesting depth.
 pub const MAX_STEPS: usize = 64;
 
 /// A parsed template.
@@ -33,23 +33,23 @@ enum Step {
     Root,
     /// `.name` or `['name']`.
     Field(String),
-    /// `[3]`, negative from the end.
+    /// `[3]`. Negative indexes count from the end.
     Index(i64),
     /// `[from:to:by]`.
     Slice(Option<i64>, Option<i64>, Option<i64>),
     /// `[*]` or `.*`.
     All,
-    /// `..`: this value and everything in it.
+    /// `..`: this value and all its descendants.
     Descend,
     /// `[0,2]` or `['a','b']`.
     Union(Vec<Step>),
-    /// `[?(@.a=="b")]`; without comparison: exists.
+    /// `[?(@.a=="b")]`. Tests for existence if there is no comparison.
     Filter(Operand, Option<(Comparison, Operand)>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Operand {
-    /// From the element (`@`), or with a leading `Root` from the whole value.
+    /// A path relative to the current element (`@`), unless it starts with `Root`.
     Path(Vec<Step>),
     Literal(Value),
 }
@@ -65,24 +65,40 @@ enum Comparison {
 }
 
 impl Template {
-    /// Parses `text {path} text …`.
+    /// Parses a template of literal text and `{path}` expressions.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message with the position of the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         parse::template(text).map(|nodes| Self { nodes })
     }
 
-    /// Like `parse`, but braces and the first dot may be left out, as `kubectl wait --for=jsonpath=` allows.
+    /// Like [`Self::parse`], but the braces and leading dot are optional, as in `kubectl wait`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message with the position of the syntax error.
     pub fn parse_relaxed(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
         let dotted = if inner.starts_with(['.', '[', '$', '@']) { inner.to_string() } else { format!(".{inner}") };
         Self::parse(&format!("{{{dotted}}}"))
     }
 
-    /// The text that the template makes of a value. Missing fields are empty; an index out of range is an error.
+    /// Renders the template. Missing fields produce no output.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an out-of-bounds index, an invalid slice step or oversized output.
     pub fn print(&self, value: &Value) -> Result<String, String> {
         evaluate::print(&self.nodes, value)
     }
 
-    /// The values that the template's first path finds.
+    /// Returns the values selected by the template's first path.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an out-of-bounds index or an invalid slice step.
     pub fn values(&self, value: &Value) -> Result<Vec<Value>, String> {
         match self.nodes.iter().find_map(|node| if let Node::Path(steps) = node { Some(steps) } else { None }) {
             Some(steps) => Ok(evaluate::find(steps, value, value)?.into_iter().cloned().collect()),

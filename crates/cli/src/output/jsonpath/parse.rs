@@ -1,29 +1,34 @@
-//! Text -> template. In: characters. Out: nodes and steps, or a message with the place. Never: a value.
+//! A recursive descent parser for JSONPath templates.
 
 use super::{Comparison, MAX_STEPS, Node, Operand, Step};
 use serde_json::Value;
 
 struct Parser<'a> {
     text: &'a str,
-    at: usize,
+    position: usize,
 }
 
+/// Parses a complete template.
+///
+/// # Errors
+///
+/// Returns a message with the position of the syntax error.
 pub fn template(text: &str) -> Result<Vec<Node>, String> {
-    let mut parser = Parser { text, at: 0 };
+    let mut parser = Parser { text, position: 0 };
     let nodes = parser.nodes(0)?;
-    if parser.at < text.len() {
-        return Err(parser.wrong("{end} without {range}"));
+    if parser.position < text.len() {
+        return Err(parser.error("{end} without {range}"));
     }
     Ok(nodes)
 }
 
 impl<'a> Parser<'a> {
-    fn wrong(&self, what: &str) -> String {
-        format!("jsonpath {:?}: {what} at character {}", self.text, self.text[..self.at].chars().count() + 1)
+    fn error(&self, message: &str) -> String {
+        format!("jsonpath {:?}: {message} at character {}", self.text, self.text[..self.position].chars().count() + 1)
     }
 
     fn rest(&self) -> &'a str {
-        &self.text[self.at..]
+        &self.text[self.position..]
     }
 
     fn peek(&self) -> Option<char> {
@@ -33,36 +38,36 @@ impl<'a> Parser<'a> {
     fn take(&mut self, expected: &str) -> bool {
         let found = self.rest().starts_with(expected);
         if found {
-            self.at += expected.len();
+            self.position += expected.len();
         }
         found
     }
 
     fn skip_spaces(&mut self) {
         let rest = self.rest();
-        self.at += rest.len() - rest.trim_start().len();
+        self.position += rest.len() - rest.trim_start().len();
     }
 
     fn expect(&mut self, expected: &str) -> Result<(), String> {
-        if self.take(expected) { Ok(()) } else { Err(self.wrong(&format!("expected {expected:?}"))) }
+        if self.take(expected) { Ok(()) } else { Err(self.error(&format!("expected {expected:?}"))) }
     }
 
-    /// Until the end of the text, or before an `{end}` of a surrounding range.
+    /// Parses up to the end of the input or the `{end}` of the enclosing range.
     fn nodes(&mut self, depth: usize) -> Result<Vec<Node>, String> {
         if depth > MAX_STEPS {
-            return Err(self.wrong("ranges are nested too deeply"));
+            return Err(self.error("ranges are nested too deeply"));
         }
         let mut nodes = Vec::new();
         while let Some(open) = self.rest().find('{') {
             if open > 0 {
                 nodes.push(Node::Text(self.rest()[..open].to_string()));
-                self.at += open;
+                self.position += open;
             }
-            let before = self.at;
-            self.at += 1;
+            let action_start = self.position;
+            self.position += 1;
             self.skip_spaces();
             if self.keyword("end") {
-                self.at = before;
+                self.position = action_start;
                 return Ok(nodes);
             }
             if self.keyword("range") {
@@ -71,10 +76,10 @@ impl<'a> Parser<'a> {
                 self.skip_spaces();
                 self.expect("}")?;
                 let body = self.nodes(depth + 1)?;
-                self.expect("{").map_err(|_| self.wrong("{range} without {end}"))?;
+                self.expect("{").map_err(|_| self.error("{range} without {end}"))?;
                 self.skip_spaces();
                 if !self.keyword("end") {
-                    return Err(self.wrong("expected {end}"));
+                    return Err(self.error("expected {end}"));
                 }
                 self.skip_spaces();
                 self.expect("}")?;
@@ -85,34 +90,34 @@ impl<'a> Parser<'a> {
                 self.skip_spaces();
                 match self.peek() {
                     Some('}') => {
-                        self.at += 1;
+                        self.position += 1;
                         break;
                     }
                     Some('"' | '\'') => nodes.push(Node::Text(self.string()?)),
                     Some(_) => nodes.push(Node::Path(self.path(false)?)),
-                    None => return Err(self.wrong("an action is not closed")),
+                    None => return Err(self.error("an action is not closed")),
                 }
             }
         }
         if !self.rest().is_empty() {
             nodes.push(Node::Text(self.rest().to_string()));
-            self.at = self.text.len();
+            self.position = self.text.len();
         }
         Ok(nodes)
     }
 
     fn keyword(&mut self, word: &str) -> bool {
-        let follows = self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with([' ', '}', '\t']));
-        if follows {
-            self.at += word.len();
+        let matched = self.rest().strip_prefix(word).is_some_and(|rest| rest.starts_with([' ', '}', '\t']));
+        if matched {
+            self.position += word.len();
         }
-        follows
+        matched
     }
 
-    /// `in_filter`: ends at an operator or a parenthesis as well.
+    /// Parses a path. If `in_filter` is set, an operator or closing parenthesis also terminates it.
     fn path(&mut self, in_filter: bool) -> Result<Vec<Step>, String> {
         let mut steps = Vec::new();
-        let start = self.at;
+        let start = self.position;
         if self.take("$") {
             steps.push(Step::Root);
         } else {
@@ -120,7 +125,7 @@ impl<'a> Parser<'a> {
         }
         loop {
             if steps.len() > MAX_STEPS {
-                return Err(self.wrong("the path is too long"));
+                return Err(self.error("the path is too long"));
             }
             if self.take("..") {
                 steps.push(Step::Descend);
@@ -146,8 +151,8 @@ impl<'a> Parser<'a> {
             Some('"' | '\'') => true,
             Some(_) => false,
         };
-        if !ended || self.at == start {
-            return Err(self.wrong("expected a path like .metadata.name"));
+        if !ended || self.position == start {
+            return Err(self.error("expected a path like .metadata.name"));
         }
         Ok(steps)
     }
@@ -160,18 +165,18 @@ impl<'a> Parser<'a> {
         while let Some(c) = self.peek() {
             match c {
                 '\\' => {
-                    self.at += 1;
+                    self.position += 1;
                     let Some(escaped) = self.peek() else { break };
                     name.push(escaped);
-                    self.at += escaped.len_utf8();
+                    self.position += escaped.len_utf8();
                     continue;
                 }
                 '.' | '[' | ']' | '}' | '{' | ' ' | '\t' | '\n' | ')' | '(' | '=' | '!' | '<' | '>' | '"' | '\'' | ',' => break,
                 c => name.push(c),
             }
-            self.at += c.len_utf8();
+            self.position += c.len_utf8();
         }
-        if name.is_empty() { Err(self.wrong("expected a field name")) } else { Ok(Step::Field(name)) }
+        if name.is_empty() { Err(self.error("expected a field name")) } else { Ok(Step::Field(name)) }
     }
 
     fn bracket(&mut self) -> Result<Step, String> {
@@ -194,7 +199,7 @@ impl<'a> Parser<'a> {
             }
             self.expect(",")?;
             if steps.len() > MAX_STEPS {
-                return Err(self.wrong("the union is too long"));
+                return Err(self.error("the union is too long"));
             }
         }
         Ok(if steps.len() == 1 { steps.remove(0) } else { Step::Union(steps) })
@@ -203,14 +208,14 @@ impl<'a> Parser<'a> {
     fn selector(&mut self) -> Result<Step, String> {
         match self.peek() {
             Some('*') => {
-                self.at += 1;
+                self.position += 1;
                 Ok(Step::All)
             }
             Some('"' | '\'') => self.string().map(Step::Field),
             _ => {
                 let first = self.integer()?;
                 if !self.take(":") {
-                    return first.map(Step::Index).ok_or_else(|| self.wrong("expected an index, a name in quotes, * or ?()"));
+                    return first.map(Step::Index).ok_or_else(|| self.error("expected an index, a name in quotes, * or ?()"));
                 }
                 let second = self.integer()?;
                 let third = if self.take(":") { self.integer()? } else { None };
@@ -221,12 +226,12 @@ impl<'a> Parser<'a> {
 
     fn integer(&mut self) -> Result<Option<i64>, String> {
         let rest = self.rest();
-        let length = rest.char_indices().take_while(|(at, c)| c.is_ascii_digit() || (*at == 0 && *c == '-')).count();
+        let length = rest.char_indices().take_while(|(position, c)| c.is_ascii_digit() || (*position == 0 && *c == '-')).count();
         if length == 0 {
             return Ok(None);
         }
-        let number = rest[..length].parse().map_err(|_| self.wrong("not a number"))?;
-        self.at += length;
+        let number = rest[..length].parse().map_err(|_| self.error("not a number"))?;
+        self.position += length;
         Ok(Some(number))
     }
 
@@ -258,22 +263,22 @@ impl<'a> Parser<'a> {
                 let rest = self.rest();
                 let length = rest.find([')', ' ', '=', '!', '<', '>']).unwrap_or(rest.len());
                 let literal = serde_json::from_str(&rest[..length])
-                    .map_err(|_| self.wrong("expected @.field, text in quotes, a number, true or false"))?;
-                self.at += length;
+                    .map_err(|_| self.error("expected @.field, text in quotes, a number, true or false"))?;
+                self.position += length;
                 Ok(Operand::Literal(literal))
             }
         }
     }
 
     fn string(&mut self) -> Result<String, String> {
-        let quote = self.peek().ok_or_else(|| self.wrong("expected a quote"))?;
-        self.at += 1;
+        let quote = self.peek().ok_or_else(|| self.error("expected a quote"))?;
+        self.position += 1;
         let mut out = String::new();
         let mut characters = self.rest().char_indices();
         while let Some((offset, c)) = characters.next() {
             match c {
                 c if c == quote => {
-                    self.at += offset + 1;
+                    self.position += offset + 1;
                     return Ok(out);
                 }
                 '\\' => match characters.next() {
@@ -286,6 +291,6 @@ impl<'a> Parser<'a> {
                 other => out.push(other),
             }
         }
-        Err(self.wrong("a quote is not closed"))
+        Err(self.error("a quote is not closed"))
     }
 }

@@ -1,4 +1,4 @@
-//! Templates as data rows: what they print, what is refused, and that no text makes the parser panic.
+//! Tests for JSONPath parsing and evaluation.
 
 use super::Template;
 use proptest::prelude::*;
@@ -14,7 +14,7 @@ fn list() -> Value {
 }
 
 #[test]
-fn templates() {
+fn renders_templates() {
     for (template, expected) in [
         ("{.items[*].metadata.name}", "pi-1 pi-2 pi-3"),
         ("{.items[0].metadata.name}", "pi-1"),
@@ -63,7 +63,7 @@ fn templates() {
 }
 
 #[test]
-fn refused() {
+fn rejects_invalid_templates() {
     for (template, expected) in [
         ("{.a", "not closed"),
         ("{.a[}", "expected an index"),
@@ -76,15 +76,15 @@ fn refused() {
         ("{.a b}", "expected a path"),
         ("{.a[99999999999999999999]}", "not a number"),
     ] {
-        let refused = Template::parse(template);
-        assert!(refused.as_ref().is_err_and(|message| message.contains(expected)), "{template}: {refused:?}");
+        let result = Template::parse(template);
+        assert!(result.as_ref().is_err_and(|message| message.contains(expected)), "{template}: {result:?}");
     }
     let printed = Template::parse("{.items[9].x}").and_then(|t| t.print(&list()));
     assert!(printed.is_err_and(|message| message.contains("out of bounds")));
 }
 
 #[test]
-fn relaxed_spellings_of_wait() {
+fn accepts_relaxed_syntax() {
     for text in ["{.status.n}", ".status.n", "status.n", "{status.n}"] {
         let values = Template::parse_relaxed(text).and_then(|t| t.values(&json!({"status": {"n": 3}})));
         assert_eq!(values, Ok(vec![json!(3)]), "{text}");
@@ -93,7 +93,7 @@ fn relaxed_spellings_of_wait() {
 
 proptest! {
     #[test]
-    fn no_text_panics(text in "[{}.\\[\\]*?@$()='\"a-c0-9:, \\\\end range-]{0,40}") {
+    fn arbitrary_input_never_panics(text in "[{}.\\[\\]*?@$()='\"a-c0-9:, \\\\end range-]{0,40}") {
         if let Ok(template) = Template::parse(&text) {
             let _ = template.print(&list());
         }

@@ -1,61 +1,63 @@
-//! DNS messages: from bytes to one question, from an outcome to bytes. Pure.
+//! Parses DNS requests and encodes responses.
 //!
-//! In: a request, an answer. Out: bytes that fit into what the asker can take (otherwise with fewer records, and marked as cut). Never:
-//! more than one question (no resolver sends that), a response to a response.
+//! Only queries with exactly one question are supported. UDP responses are truncated to the size
+//! that the client accepts.
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
 
 use super::zone::{Answer, Zone};
 
-/// Bytes of a UDP answer for askers that say nothing (RFC 1035).
-const PLAIN_BYTES: usize = 512;
-/// Most bytes of a UDP answer: what passes without fragments on any network (RFC 9715).
-const EDNS_BYTES: u16 = 1232;
-/// Of a record with an address, the shortest that there is here.
-const RECORD_BYTES: usize = 16;
+/// Maximum UDP response size without EDNS (RFC 1035).
+const MAX_UDP_BYTES: usize = 512;
+/// Maximum UDP response size with EDNS, chosen to avoid fragmentation (RFC 9715).
+const MAX_EDNS_BYTES: u16 = 1232;
+/// Size of an A record, the smallest that this server returns.
+const MIN_RECORD_BYTES: usize = 16;
 
-/// What came in.
+/// A parsed DNS request.
 pub enum Request {
-    Question(Box<Message>, Query),
-    /// To be answered with this.
-    Refused(Vec<u8>),
-    /// Not to be answered.
-    Nonsense,
+    Query(Box<Message>, Query),
+    /// An unsupported request, with the error response to send.
+    Unsupported(Vec<u8>),
+    /// Malformed or not a query; gets no response.
+    Invalid,
 }
 
-pub fn read(bytes: &[u8]) -> Request {
-    let Ok(message) = Message::from_vec(bytes) else { return Request::Nonsense };
+/// Parses and classifies a DNS request.
+pub fn parse(bytes: &[u8]) -> Request {
+    let Ok(message) = Message::from_vec(bytes) else { return Request::Invalid };
     if message.metadata.message_type != MessageType::Query {
-        return Request::Nonsense;
+        return Request::Invalid;
     }
     match message.queries.as_slice() {
         [query] if message.metadata.op_code == OpCode::Query && query.query_class() == DNSClass::IN => {
             let query = query.clone();
-            Request::Question(Box::new(message), query)
+            Request::Query(Box::new(message), query)
         }
-        _ => Request::Refused(failure(&message, ResponseCode::NotImp)),
+        _ => Request::Unsupported(encode_error(&message, ResponseCode::NotImp)),
     }
 }
 
-/// A response without records.
-pub fn failure(request: &Message, code: ResponseCode) -> Vec<u8> {
+/// Encodes a response with `code` and no records.
+pub fn encode_error(request: &Message, code: ResponseCode) -> Vec<u8> {
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.recursion_desired = request.metadata.recursion_desired;
     response.metadata.recursion_available = true;
     response.metadata.response_code = code;
     response.add_queries(request.queries.iter().cloned());
-    // Header and questions came out of a message, so they go into one.
+    // Encoding cannot fail, since the header and questions came from a parsed message.
     response.to_vec().unwrap_or_default()
 }
 
-/// The response to a question about the zone; `None` when it is not ours to answer. `udp`: as large as the asker can take.
-/// `aliases` lead from the name that was asked for to that of the answer.
-pub fn write(request: &Message, zone: &Zone, aliases: &[Record], answer: Answer, udp: bool) -> Option<Vec<u8>> {
+/// Encodes the response to a query, or returns `None` if the name is outside the zone. `aliases`
+/// lead from the queried name to the answer. With `udp`, the response is truncated to the client's
+/// limit.
+pub fn encode_response(request: &Message, zone: &Zone, aliases: &[Record], answer: Answer, udp: bool) -> Option<Vec<u8>> {
     let (code, mut records) = match answer {
         Answer::Records(records) => (ResponseCode::NoError, records),
-        Answer::NoName => (ResponseCode::NXDomain, Vec::new()),
-        Answer::NotOurs => return None,
+        Answer::NxDomain => (ResponseCode::NXDomain, Vec::new()),
+        Answer::OutOfZone => return None,
     };
     let mut response = Message::response(request.metadata.id, request.metadata.op_code);
     response.metadata.authoritative = true;
@@ -66,35 +68,37 @@ pub fn write(request: &Message, zone: &Zone, aliases: &[Record], answer: Answer,
     if records.is_empty() {
         response.add_authorities(zone.soa());
     } else {
-        // Many programs take the first address. Ids are random, so all Pods of a headless Service get their share.
+        // Many clients use the first address. Rotating by the random query ID spreads them across
+        // the Pods of a headless Service.
         let first = usize::from(request.metadata.id) % records.len();
         records.rotate_left(first);
     }
     response.add_answers(aliases.iter().cloned().chain(records));
     if request.edns.is_some() {
         let mut edns = Edns::new();
-        edns.set_max_payload(EDNS_BYTES);
+        edns.set_max_payload(MAX_EDNS_BYTES);
         response.set_edns(edns);
     }
     let bytes = response.to_vec().ok()?;
-    if udp && bytes.len() > udp_bytes(request) { cut(response, udp_bytes(request)) } else { Some(bytes) }
+    if udp && bytes.len() > udp_limit(request) { truncate(response, udp_limit(request)) } else { Some(bytes) }
 }
 
-/// As many records as fit: musl before 1.2.4 (Alpine 3.17) does not ask again over TCP, and takes what is there.
-fn cut(mut response: Message, most: usize) -> Option<Vec<u8>> {
+/// Truncates to as many records as fit, because musl before 1.2.4 (Alpine 3.17) does not retry over
+/// TCP.
+fn truncate(mut response: Message, max_bytes: usize) -> Option<Vec<u8>> {
     response.metadata.truncation = true;
-    response.answers.truncate(most / RECORD_BYTES);
+    response.answers.truncate(max_bytes / MIN_RECORD_BYTES);
     loop {
         let bytes = response.to_vec().ok()?;
-        if bytes.len() <= most || response.answers.pop().is_none() {
+        if bytes.len() <= max_bytes || response.answers.pop().is_none() {
             return Some(bytes);
         }
     }
 }
 
-fn udp_bytes(request: &Message) -> usize {
-    let offered = request.edns.as_ref().map_or(PLAIN_BYTES, |edns| usize::from(edns.max_payload().min(EDNS_BYTES)));
-    offered.max(PLAIN_BYTES)
+fn udp_limit(request: &Message) -> usize {
+    let offered = request.edns.as_ref().map_or(MAX_UDP_BYTES, |edns| usize::from(edns.max_payload().min(MAX_EDNS_BYTES)));
+    offered.max(MAX_UDP_BYTES)
 }
 
 #[cfg(test)]
@@ -115,7 +119,7 @@ mod tests {
         }
     }
 
-    fn question(edns: Option<u16>) -> Message {
+    fn query(edns: Option<u16>) -> Message {
         let mut message = Message::query();
         message.add_query(Query::query(Name::from_ascii("ring.default.svc.cluster.local.").unwrap(), RecordType::A));
         if let Some(bytes) = edns {
@@ -132,8 +136,8 @@ mod tests {
     }
 
     #[test]
-    fn answers_fit_or_say_that_they_were_cut() {
-        // Records, what the asker takes, over UDP; records that arrive, cut.
+    fn truncates_oversized_udp_responses() {
+        // (records, EDNS payload size, UDP, expected records, expected truncation)
         let rows = [
             (3, None, true, 3, false),
             (60, None, true, 29, true),
@@ -142,40 +146,40 @@ mod tests {
             (100, None, false, 100, false),
             (0, None, true, 0, false),
         ];
-        for (records, edns, udp, arrive, cut) in rows {
-            let request = question(edns);
-            let bytes = write(&request, &zone(), &[], addresses(records), udp).unwrap();
+        for (records, edns, udp, expected_records, truncated) in rows {
+            let request = query(edns);
+            let bytes = encode_response(&request, &zone(), &[], addresses(records), udp).unwrap();
             let response = Message::from_vec(&bytes).unwrap();
-            assert_eq!((response.metadata.id, response.metadata.truncation), (request.metadata.id, cut), "{records} {edns:?} {udp}");
-            assert_eq!((response.answers.len(), response.edns.is_some()), (arrive, edns.is_some()), "{records} {edns:?} {udp}");
-            assert!(!udp || bytes.len() <= usize::from(edns.unwrap_or(512).min(EDNS_BYTES)));
+            assert_eq!((response.metadata.id, response.metadata.truncation), (request.metadata.id, truncated), "{records} {edns:?} {udp}");
+            assert_eq!((response.answers.len(), response.edns.is_some()), (expected_records, edns.is_some()), "{records} {edns:?} {udp}");
+            assert!(!udp || bytes.len() <= usize::from(edns.unwrap_or(512).min(MAX_EDNS_BYTES)));
         }
     }
 
     #[test]
-    fn askers_begin_with_different_records() {
+    fn rotates_records_by_query_id() {
         for (id, first) in [(0, "10.4.0.0"), (1, "10.4.0.1"), (2, "10.4.0.2"), (3, "10.4.0.0"), (u16::MAX, "10.4.0.0")] {
-            let mut request = question(None);
+            let mut request = query(None);
             request.metadata.id = id;
-            let response = Message::from_vec(&write(&request, &zone(), &[], addresses(3), true).unwrap()).unwrap();
+            let response = Message::from_vec(&encode_response(&request, &zone(), &[], addresses(3), true).unwrap()).unwrap();
             assert_eq!((response.answers[0].data.to_string().as_str(), response.answers.len()), (first, 3), "{id}");
         }
     }
 
     #[test]
-    fn what_is_not_there_comes_with_the_zones_record() {
-        let bytes = write(&question(None), &zone(), &[], Answer::NoName, true).unwrap();
+    fn nxdomain_includes_soa() {
+        let bytes = encode_response(&query(None), &zone(), &[], Answer::NxDomain, true).unwrap();
         let response = Message::from_vec(&bytes).unwrap();
         assert_eq!((response.metadata.response_code, response.authorities.len()), (ResponseCode::NXDomain, 1));
         assert!(response.metadata.authoritative);
-        assert_eq!(write(&question(None), &zone(), &[], Answer::NotOurs, true), None);
+        assert_eq!(encode_response(&query(None), &zone(), &[], Answer::OutOfZone, true), None);
     }
 
     #[test]
-    fn only_questions_are_answered() {
-        assert!(matches!(read(b"nonsense"), Request::Nonsense));
-        assert!(matches!(read(&Message::response(7, OpCode::Query).to_vec().unwrap()), Request::Nonsense));
-        assert!(matches!(read(&Message::query().to_vec().unwrap()), Request::Refused(_)));
-        assert!(matches!(read(&question(None).to_vec().unwrap()), Request::Question(..)));
+    fn classifies_requests() {
+        assert!(matches!(parse(b"nonsense"), Request::Invalid));
+        assert!(matches!(parse(&Message::response(7, OpCode::Query).to_vec().unwrap()), Request::Invalid));
+        assert!(matches!(parse(&Message::query().to_vec().unwrap()), Request::Unsupported(_)));
+        assert!(matches!(parse(&query(None).to_vec().unwrap()), Request::Query(..)));
     }
 }

@@ -1,8 +1,7 @@
-//! Names for Pods: a small DNS server on the bridge (the Kubernetes DNS specification 1.1, without IPv6).
+//! A DNS server for Pods on the bridge address (Kubernetes DNS specification 1.1, IPv4 only).
 //!
-//! In: questions of Pods, Services, the host's resolvers. Out: answers for the cluster's zone; everything else is asked of the host's
-//! resolvers.
-//! Never: an answer to another machine; a cache (answers come from what the API said last).
+//! Names in the cluster zone are resolved from the current Services without caching. Other queries
+//! are forwarded to the host's resolvers.
 
 mod aliases;
 mod message;

@@ -1,7 +1,7 @@
-//! The server's sockets: UDP and TCP on the bridge's address.
+//! Serves DNS over UDP and TCP on the bridge address.
 //!
-//! In: requests of Pods and of this machine. Out: responses. Never: a response to anybody else; more than `DNS_QUESTIONS` questions to
-//! other resolvers and `DNS_CONNECTIONS` TCP connections at a time; all of them for one Pod.
+//! Only local Pods and the host are served. Forwarded queries and TCP connections are limited both
+//! in total and per Pod.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
@@ -9,58 +9,63 @@ use std::sync::Arc;
 
 use hickory_proto::op::{Message, ResponseCode};
 use piecework_runtime::bridge_netns;
-use piecework_runtime::forwarding::{Protocol, Virtual};
+use piecework_runtime::forwarding::{Protocol, ServiceAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::aliases::Chain;
+use super::aliases::AliasChain;
 use super::message::{self, Request};
 use super::upstream;
 use super::zone::{Answer, Zone};
 use crate::accept;
-use crate::limits::{DNS_CONNECTION_IDLE, DNS_CONNECTIONS, DNS_CONNECTIONS_OF_A_POD, DNS_QUESTIONS, DNS_QUESTIONS_OF_A_POD};
+use crate::limits::{DNS_CONNECTION_IDLE, MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, MAX_DNS_QUERIES, MAX_DNS_QUERIES_PER_POD};
 use crate::network::is_local;
-use crate::network::peer_limits::Places;
+use crate::network::peer_limits::PeerLimiter;
 use crate::network::services::Services;
 
 const PORT: u16 = 53;
-/// Longer requests over UDP are cut, and then not understood.
-const REQUEST_BYTES: usize = 4096;
-const RESOLVERS: &str = "/etc/resolv.conf";
+/// Longer UDP requests are truncated and fail to parse.
+const MAX_REQUEST_BYTES: usize = 4096;
+const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Sockets that are bound and not served yet.
-pub struct Bound {
+/// The server's bound sockets.
+pub struct Sockets {
     udp: UdpSocket,
     tcp: TcpListener,
 }
 
-/// Takes port 53 of the address. Where a resolver of the machine has it, any ports do: `Bound::detours` must lead to them.
-pub async fn bind(address: Ipv4Addr) -> io::Result<Bound> {
-    let at = async |port| {
-        let place = SocketAddr::from((address, port));
-        Ok(Bound { udp: bridge_netns::receive(place).await?, tcp: bridge_netns::listen(place)? })
+/// Binds port 53, or ephemeral ports if a host resolver already uses it. The caller must install
+/// `Sockets::redirects`.
+///
+/// # Errors
+///
+/// Fails if the ephemeral ports cannot be bound either.
+pub async fn bind(address: Ipv4Addr) -> io::Result<Sockets> {
+    let bind_port = async |port| {
+        let socket_address = SocketAddr::from((address, port));
+        Ok(Sockets { udp: bridge_netns::bind_udp(socket_address).await?, tcp: bridge_netns::listen(socket_address)? })
     };
-    match at(PORT).await {
-        Err(_) => at(0).await,
+    match bind_port(PORT).await {
+        Err(_) => bind_port(0).await,
         bound => bound,
     }
 }
 
-impl Bound {
-    /// Where Pods ask, and where that has to end if it is not the same.
-    pub fn detours(&self) -> Vec<(Virtual, SocketAddrV4)> {
-        let detour = |(protocol, bound): (Protocol, io::Result<SocketAddr>)| match bound {
-            Ok(SocketAddr::V4(bound)) if bound.port() != PORT => Some((Virtual { address: *bound.ip(), protocol, port: PORT }, bound)),
+impl Sockets {
+    /// Returns the redirects from port 53 to the bound ports, if they differ.
+    pub fn redirects(&self) -> Vec<(ServiceAddress, SocketAddrV4)> {
+        let redirect = |(protocol, bound): (Protocol, io::Result<SocketAddr>)| match bound {
+            Ok(SocketAddr::V4(bound)) if bound.port() != PORT => Some((ServiceAddress { address: *bound.ip(), protocol, port: PORT }, bound)),
             _ => None,
         };
-        [(Protocol::Udp, self.udp.local_addr()), (Protocol::Tcp, self.tcp.local_addr())].into_iter().filter_map(detour).collect()
+        [(Protocol::Udp, self.udp.local_addr()), (Protocol::Tcp, self.tcp.local_addr())].into_iter().filter_map(redirect).collect()
     }
 }
 
-/// The server of one node.
+/// The node's DNS server.
 pub struct Server {
     pub zone: Zone,
     pub services: watch::Receiver<Arc<Services>>,
@@ -68,9 +73,9 @@ pub struct Server {
 
 enum Outcome {
     Respond(Vec<u8>),
-    /// Another resolver has to be asked, about the end of the chain.
-    Ask(Box<Message>, Box<Chain>),
-    Silence,
+    /// Forward the last name in the chain to an upstream resolver.
+    Forward(Box<Message>, Box<AliasChain>),
+    Ignore,
 }
 
 impl Server {
@@ -78,121 +83,122 @@ impl Server {
         Arc::new(Server { zone, services })
     }
 
-    /// Runs until it is dropped.
-    pub async fn run(self: Arc<Self>, bound: Bound) {
-        tokio::join!(Arc::clone(&self).serve_udp(Arc::new(bound.udp)), self.serve_tcp(bound.tcp));
+    /// Serves requests until the future is dropped.
+    pub async fn run(self: Arc<Self>, sockets: Sockets) {
+        tokio::join!(Arc::clone(&self).serve_udp(Arc::new(sockets.udp)), self.serve_tcp(sockets.tcp));
     }
 
     async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
-        let mut asking = JoinSet::new();
-        let mut places = Places::new(DNS_QUESTIONS, DNS_QUESTIONS_OF_A_POD, self.zone.pods);
-        let mut buffer = vec![0; REQUEST_BYTES];
+        let mut forwarded = JoinSet::new();
+        let mut limiter = PeerLimiter::new(MAX_DNS_QUERIES, MAX_DNS_QUERIES_PER_POD, self.zone.pods);
+        let mut buffer = vec![0; MAX_REQUEST_BYTES];
         loop {
-            while asking.try_join_next().is_some() {}
+            while forwarded.try_join_next().is_some() {}
             let (length, peer) = match socket.recv_from(&mut buffer).await {
                 Ok(received) => received,
-                // An earlier response that could not be delivered, as a rule.
+                // Usually caused by an earlier response that was undeliverable.
                 Err(error) => {
-                    tracing::debug!(%error, "a DNS request was not received");
+                    tracing::debug!(%error, "failed to receive DNS request");
                     continue;
                 }
             };
-            if !self.serves(peer.ip()) {
+            if !self.is_allowed(peer.ip()) {
                 continue;
             }
-            match self.outcome(&buffer[..length], true) {
+            match self.handle(&buffer[..length], true) {
                 Outcome::Respond(bytes) => respond(&socket, &bytes, peer).await,
-                Outcome::Ask(request, chain) => match places.take(peer.ip()) {
-                    Some(place) => {
+                Outcome::Forward(request, chain) => match limiter.try_acquire(peer.ip()) {
+                    Some(permit) => {
                         let (socket, bytes, zone) = (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
-                        asking.spawn(async move {
-                            respond(&socket, &ask(&zone, &request, &bytes, *chain, true).await, peer).await;
-                            drop(place);
+                        forwarded.spawn(async move {
+                            respond(&socket, &forward(&zone, &request, &bytes, *chain, true).await, peer).await;
+                            drop(permit);
                         });
                     }
-                    None => respond(&socket, &message::failure(&request, ResponseCode::ServFail), peer).await,
+                    None => respond(&socket, &message::encode_error(&request, ResponseCode::ServFail), peer).await,
                 },
-                Outcome::Silence => {}
+                Outcome::Ignore => {}
             }
         }
     }
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let mut connections = JoinSet::new();
-        let mut places = Places::new(DNS_CONNECTIONS, DNS_CONNECTIONS_OF_A_POD, self.zone.pods);
+        let mut limiter = PeerLimiter::new(MAX_DNS_CONNECTIONS, MAX_DNS_CONNECTIONS_PER_POD, self.zone.pods);
         loop {
             let (stream, peer) = accept::next(&listener, "a DNS connection").await;
-            if self.serves(peer.ip())
-                && let Some(place) = places.take(peer.ip())
+            if self.is_allowed(peer.ip())
+                && let Some(permit) = limiter.try_acquire(peer.ip())
             {
                 let server = Arc::clone(&self);
                 connections.spawn(async move {
-                    // A connection that breaks or rests has nobody to be told.
-                    let _ = server.converse(stream).await;
-                    drop(place);
+                    // Broken and idle connections are simply closed.
+                    let _ = server.serve_connection(stream).await;
+                    drop(permit);
                 });
             }
             while connections.try_join_next().is_some() {}
         }
     }
 
-    /// One question at a time, so the connection's place is also that of its question.
-    async fn converse(&self, mut stream: TcpStream) -> io::Result<()> {
+    /// Handles one query at a time, so the connection limit also bounds forwarded queries.
+    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
         loop {
             let mut request = vec![0; usize::from(timeout(DNS_CONNECTION_IDLE, stream.read_u16()).await??)];
             timeout(DNS_CONNECTION_IDLE, stream.read_exact(&mut request)).await??;
-            let response = match self.outcome(&request, false) {
+            let response = match self.handle(&request, false) {
                 Outcome::Respond(bytes) => bytes,
-                Outcome::Ask(message, chain) => ask(&self.zone, &message, &request, *chain, false).await,
-                Outcome::Silence => return Ok(()),
+                Outcome::Forward(message, chain) => forward(&self.zone, &message, &request, *chain, false).await,
+                Outcome::Ignore => return Ok(()),
             };
             let length = u16::try_from(response.len()).map_err(io::Error::other)?;
             timeout(DNS_CONNECTION_IDLE, stream.write_all(&[&length.to_be_bytes(), response.as_slice()].concat())).await??;
         }
     }
 
-    fn serves(&self, peer: IpAddr) -> bool {
+    fn is_allowed(&self, peer: IpAddr) -> bool {
         is_local(peer, self.zone.pods)
     }
 
-    fn outcome(&self, bytes: &[u8], udp: bool) -> Outcome {
-        match message::read(bytes) {
-            Request::Question(request, query) => {
+    fn handle(&self, bytes: &[u8], udp: bool) -> Outcome {
+        match message::parse(bytes) {
+            Request::Query(request, query) => {
                 let services = Arc::clone(&self.services.borrow());
-                let mut chain = Chain::follow(&self.zone, &services, query.name(), query.query_type());
-                let answer = std::mem::replace(&mut chain.answer, Answer::NotOurs);
-                match message::write(&request, &self.zone, &chain.aliases, answer, udp) {
+                let mut chain = AliasChain::follow(&self.zone, &services, query.name(), query.query_type());
+                let answer = std::mem::replace(&mut chain.answer, Answer::OutOfZone);
+                match message::encode_response(&request, &self.zone, &chain.aliases, answer, udp) {
                     Some(response) => Outcome::Respond(response),
-                    None => Outcome::Ask(request, Box::new(chain)),
+                    None => Outcome::Forward(request, Box::new(chain)),
                 }
             }
-            Request::Refused(bytes) => Outcome::Respond(bytes),
-            Request::Nonsense => Outcome::Silence,
+            Request::Unsupported(bytes) => Outcome::Respond(bytes),
+            Request::Invalid => Outcome::Ignore,
         }
     }
 }
 
-/// The host's resolvers are read each time: they change when the machine moves to another network.
-async fn ask(zone: &Zone, request: &Message, bytes: &[u8], chain: Chain, udp: bool) -> Vec<u8> {
-    let servers = upstream::servers(&tokio::fs::read_to_string(RESOLVERS).await.unwrap_or_default());
+/// Forwards a query to the host's resolvers. `resolv.conf` is reread each time because it changes
+/// when the host switches networks.
+async fn forward(zone: &Zone, request: &Message, bytes: &[u8], chain: AliasChain, udp: bool) -> Vec<u8> {
+    let servers = upstream::parse_servers(&tokio::fs::read_to_string(RESOLV_CONF).await.unwrap_or_default());
     let response = async {
         if chain.aliases.is_empty() {
-            return upstream::ask(&servers, bytes, udp).await;
+            return upstream::query(&servers, bytes, udp).await;
         }
-        let question = chain.question(request)?;
-        let mut of_end = upstream::ask(&servers, &question, udp).await?;
-        if Message::from_vec(&of_end).is_ok_and(|cut| cut.metadata.truncation) {
-            of_end = upstream::ask(&servers, &question, false).await?;
+        let query = chain.upstream_query(request)?;
+        let mut upstream_response = upstream::query(&servers, &query, udp).await?;
+        if Message::from_vec(&upstream_response).is_ok_and(|parsed| parsed.metadata.truncation) {
+            upstream_response = upstream::query(&servers, &query, false).await?;
         }
-        let chain = chain.completed(&of_end)?;
-        message::write(request, zone, &chain.aliases, chain.answer, udp)
+        let chain = chain.with_response(&upstream_response)?;
+        message::encode_response(request, zone, &chain.aliases, chain.answer, udp)
     };
-    response.await.unwrap_or_else(|| message::failure(request, ResponseCode::ServFail))
+    response.await.unwrap_or_else(|| message::encode_error(request, ResponseCode::ServFail))
 }
 
 async fn respond(socket: &UdpSocket, bytes: &[u8], peer: SocketAddr) {
     if let Err(error) = socket.send_to(bytes, peer).await {
-        tracing::debug!(%error, %peer, "a DNS response was not sent");
+        tracing::debug!(%error, %peer, "failed to send DNS response");
     }
 }
 
@@ -204,7 +210,8 @@ mod tests {
 
     use super::*;
 
-    /// Of a node whose Pods have addresses on loopback. Out: where it serves UDP and TCP, and a question.
+    /// Starts a server whose Pod CIDR is on loopback. Returns its UDP and TCP addresses and an
+    /// encoded query.
     async fn serve() -> (SocketAddr, SocketAddr, Vec<u8>) {
         let zone = Zone {
             domain: "cluster.local".into(),
@@ -213,7 +220,7 @@ mod tests {
             api: Ipv4Addr::new(10, 96, 0, 1),
         };
         let (_sender, services) = watch::channel(Arc::default());
-        let bound = Bound { udp: UdpSocket::bind("127.0.0.1:0").await.unwrap(), tcp: TcpListener::bind("127.0.0.1:0").await.unwrap() };
+        let bound = Sockets { udp: UdpSocket::bind("127.0.0.1:0").await.unwrap(), tcp: TcpListener::bind("127.0.0.1:0").await.unwrap() };
         let (udp, tcp) = (bound.udp.local_addr().unwrap(), bound.tcp.local_addr().unwrap());
         tokio::spawn(Server::new(zone, services).run(bound));
         let mut request = Message::query();
@@ -222,29 +229,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn udp_and_tcp_say_the_same() {
-        let (udp, tcp, question) = serve().await;
-        let by_udp = upstream::ask(&[udp], &question, true).await.unwrap();
-        let by_tcp = upstream::ask(&[tcp], &question, false).await.unwrap();
+    async fn udp_and_tcp_responses_match() {
+        let (udp, tcp, query) = serve().await;
+        let by_udp = upstream::query(&[udp], &query, true).await.unwrap();
+        let by_tcp = upstream::query(&[tcp], &query, false).await.unwrap();
         assert_eq!(by_udp, by_tcp);
         let response = Message::from_vec(&by_udp).unwrap();
         assert_eq!(response.answers[0].data.to_string(), "10.96.0.1");
     }
 
     #[tokio::test]
-    async fn one_pod_does_not_get_all_connections() {
-        let (_, tcp, question) = serve().await;
-        let answered = async |pod: u8| {
+    async fn limits_connections_per_pod() {
+        let (_, tcp, query) = serve().await;
+        let query_from = async |pod: u8| {
             let socket = tokio::net::TcpSocket::new_v4()?;
             socket.bind(([127, 4, 0, pod], 0).into())?;
             let mut stream = socket.connect(tcp).await?;
-            stream.write_all(&[&[0, question.len() as u8], question.as_slice()].concat()).await?;
+            stream.write_all(&[&[0, query.len() as u8], query.as_slice()].concat()).await?;
             stream.read_u16().await.map(|_| stream)
         };
         let mut held = Vec::new();
-        for _ in 0..DNS_CONNECTIONS_OF_A_POD {
-            held.push(answered(2).await.unwrap());
+        for _ in 0..MAX_DNS_CONNECTIONS_PER_POD {
+            held.push(query_from(2).await.unwrap());
         }
-        assert!(answered(2).await.is_err() && answered(3).await.is_ok());
+        assert!(query_from(2).await.is_err() && query_from(3).await.is_ok());
     }
 }

@@ -1,7 +1,5 @@
-//! Names that are not the cluster's, asked of the host's resolvers.
-//!
-//! In: the request as it came. Out: their response as it came, or nothing. Never: a question to more than `DNS_UPSTREAMS` servers, or for
-//! longer than `DNS_UPSTREAM_TIMEOUT` each; a response to another question.
+//! Forwards queries for names outside the cluster to the host's resolvers. Requests and responses
+//! pass through unchanged.
 
 use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
@@ -11,20 +9,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::limits::{DNS_UPSTREAM_TIMEOUT, DNS_UPSTREAMS};
+use crate::limits::{DNS_UPSTREAM_TIMEOUT, MAX_DNS_UPSTREAMS};
 
 const PORT: u16 = 53;
-/// The header's id, and the most that UDP carries.
+/// Size of the ID at the start of the header.
 const ID_BYTES: usize = 2;
-const MESSAGE_BYTES: usize = 65_535;
-/// Where the header has the response code, in the lower half; and SERVFAIL, NOTIMP and REFUSED (RFC 1035, 4.1.1).
-const CODE_BYTE: usize = 3;
-const REFUSALS: [u8; 3] = [2, 4, 5];
+const MAX_MESSAGE_BYTES: usize = 65_535;
+/// Offset of the header byte whose low nibble is the response code (RFC 1035, 4.1.1).
+const RCODE_OFFSET: usize = 3;
+/// SERVFAIL, NOTIMP and REFUSED.
+const RETRYABLE_RCODES: [u8; 3] = [2, 4, 5];
 
-/// The servers of a `resolv.conf`, the first few.
-pub fn servers(text: &str) -> Vec<SocketAddr> {
+/// Parses the first `MAX_DNS_UPSTREAMS` name servers from a `resolv.conf`.
+pub fn parse_servers(text: &str) -> Vec<SocketAddr> {
     let server = |name: &str| match name.split_once('%') {
-        // A router's address on one link.
+        // A link-local address with a zone.
         Some((address, link)) => {
             let index = || std::fs::read_to_string(format!("/sys/class/net/{link}/ifindex")).ok()?.trim().parse().ok();
             let scope = link.parse().ok().or_else(index)?;
@@ -32,37 +31,37 @@ pub fn servers(text: &str) -> Vec<SocketAddr> {
         }
         None => Some(SocketAddr::new(name.parse().ok()?, PORT)),
     };
-    text.lines().filter_map(resolver::server).filter_map(server).take(DNS_UPSTREAMS).collect()
+    text.lines().filter_map(resolver::parse_nameserver).filter_map(server).take(MAX_DNS_UPSTREAMS).collect()
 }
 
-/// The first response of any of the servers, asked one after the other. After a refusal the next one is asked, as resolvers do: Pods know
-/// no other server that they could turn to.
-pub async fn ask(servers: &[SocketAddr], request: &[u8], udp: bool) -> Option<Vec<u8>> {
-    let mut refusal = None;
+/// Tries the servers in order and returns the first usable response, or else the first error
+/// response. Failover happens here because Pods know no other server.
+pub async fn query(servers: &[SocketAddr], request: &[u8], udp: bool) -> Option<Vec<u8>> {
+    let mut first_error = None;
     for server in servers {
-        let asked = async { if udp { by_udp(*server, request).await } else { by_tcp(*server, request).await } };
-        match timeout(DNS_UPSTREAM_TIMEOUT, asked).await {
-            Ok(Ok(response)) if is_refusal(&response) => refusal = refusal.or(Some(response)),
+        let exchange = async { if udp { query_udp(*server, request).await } else { query_tcp(*server, request).await } };
+        match timeout(DNS_UPSTREAM_TIMEOUT, exchange).await {
+            Ok(Ok(response)) if is_retryable(&response) => first_error = first_error.or(Some(response)),
             Ok(Ok(response)) => return Some(response),
-            Ok(Err(error)) => tracing::debug!(%server, %error, "a resolver of this machine failed"),
-            Err(_) => tracing::debug!(%server, "a resolver of this machine does not answer"),
+            Ok(Err(error)) => tracing::debug!(%server, %error, "upstream DNS query failed"),
+            Err(_) => tracing::debug!(%server, "upstream DNS query timed out"),
         }
     }
-    refusal
+    first_error
 }
 
-fn is_refusal(response: &[u8]) -> bool {
-    response.get(CODE_BYTE).is_some_and(|byte| REFUSALS.contains(&(byte & 0x0f)))
+fn is_retryable(response: &[u8]) -> bool {
+    response.get(RCODE_OFFSET).is_some_and(|byte| RETRYABLE_RCODES.contains(&(byte & 0x0f)))
 }
 
-async fn by_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0u16; 8], 0).into() };
-    // A port of its own for each question, chosen by the kernel: forged responses have to guess it. Connected: others are not even
-    // received.
+    // Use a fresh ephemeral port per query, which a spoofer has to guess. Connecting filters out
+    // other senders.
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(request).await?;
-    let mut buffer = vec![0; MESSAGE_BYTES];
+    let mut buffer = vec![0; MAX_MESSAGE_BYTES];
     loop {
         let length = socket.recv(&mut buffer).await?;
         if length >= ID_BYTES && buffer[..ID_BYTES] == request[..ID_BYTES] {
@@ -72,7 +71,7 @@ async fn by_udp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn by_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let length = u16::try_from(request.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes(), request].concat()).await?;
@@ -87,54 +86,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_of_the_host() {
+    fn parses_resolv_conf() {
         let text =
             "# comment\nnameserver 127.0.0.53\nsearch x\nnameserver fd00::1\nnameserver bad\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n";
-        let seen: Vec<String> = servers(text).iter().map(ToString::to_string).collect();
-        assert_eq!(seen, ["127.0.0.53:53", "[fd00::1]:53", "192.0.2.1:53"]);
-        assert_eq!(servers(""), []);
-        let seen: Vec<String> = servers("nameserver 192.0.2.1 # near\nnameserver fe80::1%lo\n").iter().map(ToString::to_string).collect();
-        assert_eq!(seen, ["192.0.2.1:53", "[fe80::1%1]:53"]);
+        let parsed: Vec<String> = parse_servers(text).iter().map(ToString::to_string).collect();
+        assert_eq!(parsed, ["127.0.0.53:53", "[fd00::1]:53", "192.0.2.1:53"]);
+        assert_eq!(parse_servers(""), []);
+        let parsed: Vec<String> = parse_servers("nameserver 192.0.2.1 # near\nnameserver fe80::1%lo\n").iter().map(ToString::to_string).collect();
+        assert_eq!(parsed, ["192.0.2.1:53", "[fe80::1%1]:53"]);
     }
 
     #[tokio::test]
-    async fn the_next_server_is_asked_when_one_is_not_there() {
+    async fn fails_over_when_server_is_unreachable() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
         tokio::spawn(async move {
             let mut buffer = [0; 64];
             let (length, from) = server.recv_from(&mut buffer).await.unwrap();
-            // One that belongs to another question first.
+            // Send a response with the wrong ID first.
             server.send_to(b"xxforged", from).await.unwrap();
             server.send_to(&buffer[..length], from).await.unwrap();
         });
-        // Nobody listens there, and the kernel says so.
-        let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        assert_eq!(ask(&[nobody, address], b"id\0\0question", true).await.unwrap(), b"id\0\0question");
-        assert_eq!(ask(&[], b"id\0\0question", true).await, None);
+        // The kernel reports this port as unreachable.
+        let closed_port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        assert_eq!(query(&[closed_port, address], b"id\0\0question", true).await.unwrap(), b"id\0\0question");
+        assert_eq!(query(&[], b"id\0\0question", true).await, None);
     }
 
-    /// Answers one question with this last byte of the flags.
+    /// Starts a server that responds once, with `flags` as the second flags byte.
     async fn server(flags: u8) -> SocketAddr {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         tokio::spawn(async move {
             let mut buffer = [0; 64];
             let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
-            buffer[CODE_BYTE] = flags;
+            buffer[RCODE_OFFSET] = flags;
             socket.send_to(&buffer[..length], from).await.unwrap();
         });
         address
     }
 
     #[tokio::test]
-    async fn the_next_server_is_asked_when_one_refuses() {
-        // What two servers say; what the Pod hears. 0x80: recursion is available.
+    async fn fails_over_on_error_response() {
+        // (first server's flags, second server's flags, expected flags). 0x80 means recursion
+        // available.
         let rows = [(0x85, 0x80, 0x80), (0x82, 0x80, 0x80), (4, 3, 3), (3, 0x80, 3), (5, 2, 5)];
         for (first, second, expected) in rows {
             let servers = [server(first).await, server(second).await];
-            let response = ask(&servers, b"id\0\0question", true).await.unwrap();
-            assert_eq!(response[CODE_BYTE], expected, "{first:x} {second:x}");
+            let response = query(&servers, b"id\0\0question", true).await.unwrap();
+            assert_eq!(response[RCODE_OFFSET], expected, "{first:x} {second:x}");
         }
     }
 }

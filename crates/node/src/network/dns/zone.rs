@@ -1,7 +1,6 @@
-//! What the cluster's zone says to one question. Pure.
+//! Resolves names in the cluster's DNS zone from the current Services.
 //!
-//! In: a name, a record type, Services. Out: records, or that there are none, or that the name is not ours. Never: I/O, an address of an
-//! endpoint that is not ready (unless its Service publishes those).
+//! Only ready endpoints have records, unless the Service sets `publishNotReadyAddresses`.
 
 use std::net::Ipv4Addr;
 
@@ -9,81 +8,81 @@ use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use piecework_runtime::forwarding::AddressRange;
 
-use crate::network::services::{Endpoint, Port, Reach, Service, Services};
+use crate::network::services::{Endpoint, Port, ServiceKind, Service, Services};
 
-/// How long resolvers may keep an answer, seconds: endpoints come and go.
+/// Record TTL in seconds. Short, because endpoints change often.
 const TTL_SECONDS: u32 = 5;
-/// Times of the zone's SOA record that nothing here uses: there are no secondaries. Seconds.
+/// SOA timers in seconds. They have no effect, since there are no secondary servers.
 const SOA_REFRESH: i32 = 7200;
 const SOA_RETRY: i32 = 1800;
 const SOA_EXPIRE: i32 = 86_400;
 
-/// The zone and whose addresses have their names in it.
+/// The cluster's DNS zone and the address ranges for which it is authoritative.
 #[derive(Debug, Clone)]
 pub struct Zone {
-    /// `cluster.local`.
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
     pub services: AddressRange,
     pub pods: AddressRange,
-    /// The API server's Service, which there is whether or not the API has the object.
+    /// Address of the `kubernetes` Service, which resolves even if the Service object is missing.
     pub api: Ipv4Addr,
 }
 
-/// The outcome.
+/// The result of a lookup.
 #[derive(Debug, PartialEq)]
 pub enum Answer {
-    /// There may be none: the name exists, without records of this type.
+    /// Empty if the name exists but has no records of the requested type.
     Records(Vec<Record>),
-    /// There is no such name.
-    NoName,
-    /// The name belongs to somebody else.
-    NotOurs,
+    /// The name does not exist.
+    NxDomain,
+    /// The name is outside the cluster's zone.
+    OutOfZone,
 }
 
-/// A name as text, its labels from the left, without the zone.
-struct Asked<'a> {
+/// One query and the data needed to resolve it.
+struct Lookup<'a> {
     zone: &'a Zone,
     services: &'a Services,
     name: &'a Name,
     kind: RecordType,
 }
 
-/// Answers one question.
-pub fn answer(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -> Answer {
+/// Looks up the records of type `kind` for `name`.
+pub fn lookup(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -> Answer {
     let text = name.to_ascii().to_lowercase();
     let text = text.trim_end_matches('.');
-    let asked = Asked { zone, services, name, kind };
+    let query = Lookup { zone, services, name, kind };
     if let Some(reversed) = text.strip_suffix(".in-addr.arpa") {
-        return asked.reverse(reversed);
+        return query.reverse(reversed);
     }
-    let inside = if text == zone.domain { Some("") } else { text.strip_suffix(&zone.domain).and_then(|rest| rest.strip_suffix('.')) };
-    let Some(inside) = inside else { return Answer::NotOurs };
-    let labels: Vec<&str> = inside.split('.').filter(|label| !label.is_empty()).collect();
+    let relative = if text == zone.domain { Some("") } else { text.strip_suffix(&zone.domain).and_then(|rest| rest.strip_suffix('.')) };
+    let Some(relative) = relative else { return Answer::OutOfZone };
+    let labels: Vec<&str> = relative.split('.').filter(|label| !label.is_empty()).collect();
     match labels.as_slice() {
         [] if kind == RecordType::SOA => Answer::Records(zone.soa().into_iter().collect()),
         [] | ["svc" | "pod"] => Answer::Records(vec![]),
-        [namespace, "svc" | "pod"] => asked.namespace(namespace),
-        [address, _, "pod"] => asked.pod(address),
-        [service, namespace, "svc"] => asked.service(namespace, service),
+        [namespace, "svc" | "pod"] => query.namespace(namespace),
+        [address, _, "pod"] => query.pod(address),
+        [service, namespace, "svc"] => query.service(namespace, service),
         [port, protocol, service, namespace, "svc"] if port.starts_with('_') && protocol.starts_with('_') => {
-            asked.port(namespace, service, &port[1..], &protocol[1..])
+            query.port(namespace, service, &port[1..], &protocol[1..])
         }
-        [endpoint, service, namespace, "svc"] => asked.endpoint(namespace, service, endpoint),
-        _ => Answer::NoName,
+        [endpoint, service, namespace, "svc"] => query.endpoint(namespace, service, endpoint),
+        _ => Answer::NxDomain,
     }
 }
 
 impl Zone {
-    /// The zone's own record; tells resolvers how long the absence of a name lasts.
+    /// Returns the zone's SOA record, which sets the negative caching TTL.
     pub fn soa(&self) -> Option<Record> {
         let zone = fqdn(&self.domain)?;
-        let (server, person) = (fqdn(&format!("ns.dns.{}", self.domain))?, fqdn(&format!("hostmaster.{}", self.domain))?);
-        let soa = SOA::new(server, person, 1, SOA_REFRESH, SOA_RETRY, SOA_EXPIRE, TTL_SECONDS);
+        let (server, mailbox) = (fqdn(&format!("ns.dns.{}", self.domain))?, fqdn(&format!("hostmaster.{}", self.domain))?);
+        let soa = SOA::new(server, mailbox, 1, SOA_REFRESH, SOA_RETRY, SOA_EXPIRE, TTL_SECONDS);
         Some(Record::from_rdata(zone, TTL_SECONDS, RData::SOA(soa)))
     }
 }
 
-impl Asked<'_> {
+impl Lookup<'_> {
     fn record(&self, data: RData) -> Record {
         Record::from_rdata(self.name.clone(), TTL_SECONDS, data)
     }
@@ -96,15 +95,15 @@ impl Asked<'_> {
     }
 
     fn namespace(&self, namespace: &str) -> Answer {
-        let known = namespace == "default" || self.services.keys().any(|(has, _)| has == namespace);
-        if known { Answer::Records(vec![]) } else { Answer::NoName }
+        let exists = namespace == "default" || self.services.keys().any(|(candidate, _)| candidate == namespace);
+        if exists { Answer::Records(vec![]) } else { Answer::NxDomain }
     }
 
-    /// `10-4-0-2.namespace.pod`: the address that the name spells.
+    /// Resolves `10-4-0-2.namespace.pod` to the address encoded in the name.
     fn pod(&self, label: &str) -> Answer {
         match label.replace('-', ".").parse::<Ipv4Addr>() {
             Ok(address) => self.addresses([address]),
-            Err(_) => Answer::NoName,
+            Err(_) => Answer::NxDomain,
         }
     }
 
@@ -114,74 +113,76 @@ impl Asked<'_> {
 
     fn service(&self, namespace: &str, name: &str) -> Answer {
         let Some(service) = self.find(namespace, name) else {
-            return if (namespace, name) == ("default", "kubernetes") { self.addresses([self.zone.api]) } else { Answer::NoName };
+            return if (namespace, name) == ("default", "kubernetes") { self.addresses([self.zone.api]) } else { Answer::NxDomain };
         };
-        match &service.reach {
-            Reach::Address(address) if self.kind != RecordType::SRV => self.addresses([*address]),
-            Reach::Headless if self.kind != RecordType::SRV => {
-                let mut addresses: Vec<Ipv4Addr> = shown(service).map(|endpoint| endpoint.address).collect();
+        match &service.kind {
+            ServiceKind::ClusterIp(address) if self.kind != RecordType::SRV => self.addresses([*address]),
+            ServiceKind::Headless if self.kind != RecordType::SRV => {
+                let mut addresses: Vec<Ipv4Addr> = published_endpoints(service).map(|endpoint| endpoint.address).collect();
                 addresses.dedup();
-                if addresses.is_empty() { Answer::NoName } else { self.addresses(addresses) }
+                if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
             }
-            Reach::External(target) => {
+            ServiceKind::ExternalName(target) => {
                 Answer::Records(fqdn(target).map(|target| self.record(RData::CNAME(CNAME(target)))).into_iter().collect())
             }
             _ => self.ports(namespace, name, service, |_| true),
         }
     }
 
-    /// `_http._tcp.service.namespace.svc`.
+    /// Resolves `_http._tcp.service.namespace.svc`.
     fn port(&self, namespace: &str, name: &str, port: &str, protocol: &str) -> Answer {
-        let Some(service) = self.find(namespace, name) else { return Answer::NoName };
-        let wanted = |candidate: &Port| candidate.name == port && candidate.protocol.name() == protocol;
-        let behind = service.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
-        if !service.ports.iter().chain(behind).any(wanted) {
-            return Answer::NoName;
+        let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
+        let selects = |candidate: &Port| candidate.name == port && candidate.protocol.name() == protocol;
+        let endpoint_ports = service.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
+        if !service.ports.iter().chain(endpoint_ports).any(selects) {
+            return Answer::NxDomain;
         }
-        if self.kind == RecordType::SRV { self.ports(namespace, name, service, wanted) } else { Answer::Records(vec![]) }
+        if self.kind == RecordType::SRV { self.ports(namespace, name, service, selects) } else { Answer::Records(vec![]) }
     }
 
-    fn ports(&self, namespace: &str, name: &str, service: &Service, wanted: impl Fn(&Port) -> bool) -> Answer {
-        let own = format!("{name}.{namespace}.svc.{}", self.zone.domain);
-        let mut targets: Vec<(u16, String)> = match service.reach {
-            Reach::Headless => shown(service)
+    fn ports(&self, namespace: &str, name: &str, service: &Service, selects: impl Fn(&Port) -> bool) -> Answer {
+        let service_name = format!("{name}.{namespace}.svc.{}", self.zone.domain);
+        let mut targets: Vec<(u16, String)> = match service.kind {
+            ServiceKind::Headless => published_endpoints(service)
                 .flat_map(|endpoint| {
-                    let target = format!("{}.{own}", label(endpoint));
-                    endpoint.ports.iter().filter(|port| wanted(port)).map(move |port| (port.port, target.clone()))
+                    let target = format!("{}.{service_name}", label(endpoint));
+                    endpoint.ports.iter().filter(|port| selects(port)).map(move |port| (port.port, target.clone()))
                 })
                 .collect(),
-            _ => service.ports.iter().filter(|port| wanted(port)).map(|port| (port.port, own.clone())).collect(),
+            _ => service.ports.iter().filter(|port| selects(port)).map(|port| (port.port, service_name.clone())).collect(),
         };
         targets.sort_unstable();
         targets.dedup();
-        // Weights within one priority say that all are equal.
+        // All targets have equal weight.
         let weight = (100 / targets.len().max(1)).max(1) as u16;
         let records =
             targets.into_iter().filter_map(|(port, target)| Some(self.record(RData::SRV(SRV::new(0, weight, port, fqdn(&target)?)))));
         Answer::Records(records.collect())
     }
 
-    /// `job-0.service.namespace.svc`: one endpoint of a Service. CoreDNS knows them also where it is not headless.
-    fn endpoint(&self, namespace: &str, name: &str, wanted: &str) -> Answer {
-        let Some(service) = self.find(namespace, name) else { return Answer::NoName };
+    /// Resolves an endpoint name such as `job-0.service.namespace.svc`. As in CoreDNS, the Service
+    /// need not be headless.
+    fn endpoint(&self, namespace: &str, name: &str, hostname: &str) -> Answer {
+        let Some(service) = self.find(namespace, name) else { return Answer::NxDomain };
         let mut addresses: Vec<Ipv4Addr> =
-            shown(service).filter(|endpoint| label(endpoint) == wanted).map(|endpoint| endpoint.address).collect();
+            published_endpoints(service).filter(|endpoint| label(endpoint) == hostname).map(|endpoint| endpoint.address).collect();
         addresses.dedup();
-        if addresses.is_empty() { Answer::NoName } else { self.addresses(addresses) }
+        if addresses.is_empty() { Answer::NxDomain } else { self.addresses(addresses) }
     }
 
-    /// `9.0.96.10` of `9.0.96.10.in-addr.arpa`.
+    /// Resolves a reverse lookup. `reversed` is the part before `.in-addr.arpa`, such as
+    /// `9.0.96.10`.
     fn reverse(&self, reversed: &str) -> Answer {
         let forward: Vec<&str> = reversed.rsplit('.').collect();
-        let Ok(address) = forward.join(".").parse::<Ipv4Addr>() else { return Answer::NotOurs };
+        let Ok(address) = forward.join(".").parse::<Ipv4Addr>() else { return Answer::OutOfZone };
         let mut names: Vec<String> = Vec::new();
         for ((namespace, name), service) in self.services {
-            let own = format!("{name}.{namespace}.svc.{}", self.zone.domain);
-            match service.reach {
-                Reach::Address(has) if has == address => names.push(own),
-                Reach::Headless => {
-                    let at = shown(service).filter(|endpoint| endpoint.address == address);
-                    names.extend(at.map(|endpoint| format!("{}.{own}", label(endpoint))));
+            let service_name = format!("{name}.{namespace}.svc.{}", self.zone.domain);
+            match service.kind {
+                ServiceKind::ClusterIp(cluster_ip) if cluster_ip == address => names.push(service_name),
+                ServiceKind::Headless => {
+                    let matching = published_endpoints(service).filter(|endpoint| endpoint.address == address);
+                    names.extend(matching.map(|endpoint| format!("{}.{service_name}", label(endpoint))));
                 }
                 _ => {}
             }
@@ -190,9 +191,9 @@ impl Asked<'_> {
             names.push(format!("kubernetes.default.svc.{}", self.zone.domain));
         }
         names.dedup();
-        // Pods of other machines, or of CNI plugins, are in neither range.
+        // Check the ranges last: Pods on other nodes or from CNI plugins are in neither.
         if names.is_empty() {
-            return if self.zone.services.contains(address) || self.zone.pods.contains(address) { Answer::NoName } else { Answer::NotOurs };
+            return if self.zone.services.contains(address) || self.zone.pods.contains(address) { Answer::NxDomain } else { Answer::OutOfZone };
         }
         if self.kind != RecordType::PTR {
             return Answer::Records(vec![]);
@@ -201,12 +202,12 @@ impl Asked<'_> {
     }
 }
 
-/// Endpoints that have names.
-fn shown(service: &Service) -> impl Iterator<Item = &Endpoint> {
+/// Returns the endpoints that have DNS records.
+fn published_endpoints(service: &Service) -> impl Iterator<Item = &Endpoint> {
     service.endpoints.iter().filter(|endpoint| endpoint.ready || service.publish_not_ready)
 }
 
-/// An endpoint's own part of its name.
+/// Returns the endpoint's DNS label: its hostname or dashed address.
 fn label(endpoint: &Endpoint) -> String {
     endpoint.hostname.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| endpoint.address.to_string().replace('.', "-"))
 }
@@ -262,22 +263,22 @@ mod tests {
         )
     }
 
-    fn text(name: &str, kind: RecordType) -> String {
-        let mut asked = Name::from_ascii(name).unwrap();
-        asked.set_fqdn(true);
-        match answer(&zone(), &services(), &asked, kind) {
+    fn lookup_text(name: &str, kind: RecordType) -> String {
+        let mut query = Name::from_ascii(name).unwrap();
+        query.set_fqdn(true);
+        match lookup(&zone(), &services(), &query, kind) {
             Answer::Records(records) => {
                 let mut lines: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
                 lines.sort();
                 lines.join(" | ")
             }
-            Answer::NoName => "no name".into(),
-            Answer::NotOurs => "not ours".into(),
+            Answer::NxDomain => "no name".into(),
+            Answer::OutOfZone => "not ours".into(),
         }
     }
 
     #[test]
-    fn names() {
+    fn resolves_names() {
         let rows = [
             ("kubernetes.default.svc.cluster.local", RecordType::A, "10.96.0.1"),
             ("KUBERNETES.Default.svc.cluster.local", RecordType::A, "10.96.0.1"),
@@ -323,8 +324,8 @@ mod tests {
             ("1.2.0.192.in-addr.arpa", RecordType::PTR, "not ours"),
         ];
         for (name, kind, expected) in rows {
-            assert_eq!(text(name, kind), expected, "{name} {kind}");
+            assert_eq!(lookup_text(name, kind), expected, "{name} {kind}");
         }
-        assert!(text("cluster.local", RecordType::SOA).starts_with("ns.dns.cluster.local. hostmaster.cluster.local. "));
+        assert!(lookup_text("cluster.local", RecordType::SOA).starts_with("ns.dns.cluster.local. hostmaster.cluster.local. "));
     }
 }

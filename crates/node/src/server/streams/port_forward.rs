@@ -1,6 +1,5 @@
-//! Forwarded connections into a Pod.
-//!
-//! In: connections that a client wants. Out: sockets inside the Pod, joined to them. Never: goes on when the Pod's sandbox is gone.
+//! Forwards client connections to a Pod's ports until the client disconnects or the sandbox is
+//! removed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -13,65 +12,65 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::limits::{FORWARDED_CONNECTIONS, PORT_LINGER, STREAM_READ_BYTES};
+use crate::limits::{MAX_FORWARDED_CONNECTIONS, PORT_LINGER, STREAM_READ_BYTES};
 
-/// Of the process, as its file descriptors are.
-static PLACES: Semaphore = Semaphore::const_new(FORWARDED_CONNECTIONS);
+/// Process-wide, like the file descriptor limit.
+static CONNECTION_PERMITS: Semaphore = Semaphore::const_new(MAX_FORWARDED_CONNECTIONS);
 
-/// Whose ports.
+/// The Pod to forward connections to.
 pub struct Target {
     pub runtime: Arc<dyn Runtime>,
     pub sandbox: String,
     /// `NAME_NAMESPACE`, for messages.
     pub pod: String,
-    /// The Pod's address, for connections from outside; None: they are made inside, where its loopback is.
+    /// The Pod IP to dial from outside. `None` dials loopback inside the Pod's network namespace.
     pub address: Option<String>,
 }
 
 impl Target {
     async fn dial(&self, port: u16) -> Result<Box<dyn Duplex>, Error> {
         let Some(address) = &self.address else { return self.runtime.dial(&self.sandbox, port).await };
-        let Some(own) = own_address(address) else {
-            return Err(Error::Unsupported(format!("the Pod has no address that others reach it by, only {address:?}")));
+        let Some(ip) = parse_routable_ip(address) else {
+            return Err(Error::Unsupported(format!("the Pod has no routable address (its IP is {address:?})")));
         };
-        let socket = bridge_netns::connect(&SocketAddr::new(own, port).to_string()).await;
+        let socket = bridge_netns::connect(&SocketAddr::new(ip, port).to_string()).await;
         let socket = socket.map_err(|source| Error::Io { context: format!("connect to {address}"), source })?;
         let _ = socket.set_nodelay(true);
         Ok(Box::new(socket))
     }
 }
 
-/// None where a connection would end on this machine itself.
-fn own_address(text: &str) -> Option<IpAddr> {
+/// Parses a Pod IP, rejecting addresses that would reach the host itself.
+fn parse_routable_ip(text: &str) -> Option<IpAddr> {
     let address: IpAddr = text.parse().ok()?;
     Some(address.to_canonical()).filter(|address| !address.is_loopback() && !address.is_unspecified() && !address.is_multicast())
 }
 
-/// Runs until the client has left, or no connection can come any more.
+/// Forwards connections until the client disconnects or no more connections are possible.
 pub async fn forward(target: Target, client: PortForward) {
     let PortForward { connection, mut connections, fixed } = client;
     let target = Arc::new(target);
-    let gone = connection.gone();
-    tokio::pin!(gone);
+    let disconnected = connection.closed();
+    tokio::pin!(disconnected);
     let mut running = JoinSet::new();
-    let mut more = true;
+    let mut accepting = true;
     loop {
         tokio::select! {
             biased;
-            () = &mut gone => return,
-            Some(ended) = running.join_next() => match ended {
+            () = &mut disconnected => return,
+            Some(result) = running.join_next() => match result {
                 Ok(Ok(())) | Err(_) => {}
                 // The Pod has ended.
-                Ok(Err(Vanished)) => break,
+                Ok(Err(SandboxGone)) => break,
             },
-            wanted = connections.recv(), if more => match wanted {
-                Some(wanted) => {
-                    running.spawn(one(Arc::clone(&target), wanted));
+            request = connections.recv(), if accepting => match request {
+                Some(request) => {
+                    running.spawn(forward_connection(Arc::clone(&target), request));
                 }
-                None => more = false,
+                None => accepting = false,
             },
         }
-        if fixed && !more && running.is_empty() {
+        if fixed && !accepting && running.is_empty() {
             break;
         }
     }
@@ -80,41 +79,43 @@ pub async fn forward(target: Target, client: PortForward) {
     connection.close().await;
 }
 
-/// There is no sandbox to connect into.
-struct Vanished;
+/// The Pod's sandbox no longer exists.
+struct SandboxGone;
 
-async fn one(target: Arc<Target>, wanted: PortConnection) -> Result<(), Vanished> {
-    let PortConnection { port, incoming, outgoing, error, reset } = wanted;
-    let place = PLACES.try_acquire();
-    let dialled = match &place {
+async fn forward_connection(target: Arc<Target>, request: PortConnection) -> Result<(), SandboxGone> {
+    let PortConnection { port, incoming, outgoing, error, reset } = request;
+    let permit = CONNECTION_PERMITS.try_acquire();
+    let dialled = match &permit {
         Ok(_) => target.dial(port).await,
-        Err(_) => Err(Error::Failed(format!("this node forwards {FORWARDED_CONNECTIONS} connections already"))),
+        Err(_) => Err(Error::Failed(format!("the node has reached its limit of {MAX_FORWARDED_CONNECTIONS} forwarded connections"))),
     };
-    let vanished = matches!(dialled, Err(Error::NotFound(_)));
+    let sandbox_gone = matches!(dialled, Err(Error::NotFound(_)));
     match dialled {
         Ok(socket) => {
             let (read, write) = tokio::io::split(socket);
             tokio::select! {
                 biased;
-                // An error means that the stream is over for another reason than a reset: then both directions end by themselves.
+                // An error means that the stream ended without a reset, so both directions finish
+                // on their own.
                 Ok(()) = reset => {}
-                () = both(from_client(incoming, write), to_client(read, &outgoing)) => {}
+                () = run_both_directions(from_client(incoming, write), to_client(read, &outgoing)) => {}
             }
         }
-        Err(why) => {
-            let text = format!("error forwarding port {port} to pod {}, uid {}: {why}", target.pod, target.sandbox);
+        Err(cause) => {
+            let text = format!("error forwarding port {port} to pod {}, uid {}: {cause}", target.pod, target.sandbox);
             let _ = error.send(Bytes::from(text)).await;
             drop(incoming);
         }
     }
     outgoing.end().await;
     error.end().await;
-    if vanished { Err(Vanished) } else { Ok(()) }
+    if sandbox_gone { Err(SandboxGone) } else { Ok(()) }
 }
 
-/// A client that has nothing more to say still wants its answer. One whose answer has ended may not know: old kubectl and the WebSocket
-/// protocols wait for the stream's end before they let go.
-async fn both(up: impl Future<Output = ()>, down: impl Future<Output = ()>) {
+/// Runs both directions. After the client half-closes, the response is still delivered. After the
+/// Pod closes, the client gets only `PORT_LINGER`, because old kubectl and WebSocket clients wait
+/// for the stream to end before closing.
+async fn run_both_directions(up: impl Future<Output = ()>, down: impl Future<Output = ()>) {
     tokio::pin!(up, down);
     tokio::select! {
         biased;
@@ -159,18 +160,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_pods() {
+    fn rejects_non_routable_addresses() {
         let rows =
             [("10.1.2.3", true), ("", false), ("0.0.0.0", false), ("127.0.0.1", false), ("::ffff:127.0.0.1", false), ("localhost", false)];
         for (text, expected) in rows {
-            assert_eq!(own_address(text).is_some(), expected, "{text:?}");
+            assert_eq!(parse_routable_ip(text).is_some(), expected, "{text:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_pods_side_ends_a_connection_and_the_clients_does_not() {
-        both(pending(), ready(())).await;
-        let answer = PORT_LINGER * 60;
-        assert!(timeout(answer / 2, both(ready(()), sleep(answer))).await.is_err(), "the answer is still coming");
+    async fn connection_ends_on_pod_close_but_not_client_close() {
+        run_both_directions(pending(), ready(())).await;
+        let response_time = PORT_LINGER * 60;
+        assert!(timeout(response_time / 2, run_both_directions(ready(()), sleep(response_time))).await.is_err(), "the response is still pending");
     }
 }

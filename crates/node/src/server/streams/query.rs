@@ -1,52 +1,58 @@
-//! What a request for a stream asks for, in the kubelet's words.
-//!
-//! In: the query of a URL. Out: command, streams, ports, or what is wrong. Never: I/O.
+//! Parses the query parameters of streaming requests, using the kubelet's names.
 
 use percent_encoding::percent_decode_str;
-use piecework_streaming::Streams;
+use piecework_streaming::StreamOptions;
 
 /// A decoded query.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct StreamQuery {
     pub command: Vec<String>,
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
     pub tty: bool,
     pub ports: Vec<u16>,
-    /// Connections are made to the Pod's address, as others make them: what listens on its loopback only is not for them.
+    /// Connect to the Pod's IP from outside, so that loopback-only listeners are unreachable.
     pub outside: bool,
 }
 
-impl Wanted {
-    /// Unknown parameters are ignored.
+impl StreamQuery {
+    /// Parses a query string, ignoring unknown parameters.
+    ///
+    /// # Errors
+    ///
+    /// Fails on invalid UTF-8 or an invalid port.
     pub fn parse(query: Option<&str>) -> Result<Self, String> {
-        let mut wanted = Wanted::default();
+        let mut parsed = StreamQuery::default();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value)?;
-            let on = !matches!(value.as_str(), "" | "0" | "false");
+            let enabled = !matches!(value.as_str(), "" | "0" | "false");
             match key {
-                "command" => wanted.command.push(value),
-                "input" => wanted.stdin = on,
-                "output" => wanted.stdout = on,
-                "error" => wanted.stderr = on,
-                "tty" => wanted.tty = on,
-                "outside" => wanted.outside = on,
-                "port" => wanted.ports.push(value.parse().map_err(|_| format!("port {value:?} is not a number from 1 to 65535"))?),
+                "command" => parsed.command.push(value),
+                "input" => parsed.stdin = enabled,
+                "output" => parsed.stdout = enabled,
+                "error" => parsed.stderr = enabled,
+                "tty" => parsed.tty = enabled,
+                "outside" => parsed.outside = enabled,
+                "port" => parsed.ports.push(value.parse().map_err(|_| format!("port {value:?} is not a number from 1 to 65535"))?),
                 _ => {}
             }
         }
-        Ok(wanted)
+        Ok(parsed)
     }
 
-    /// The streams of a command; at least one is needed.
-    pub fn streams(&self) -> Result<Streams, String> {
+    /// Returns the requested streams.
+    ///
+    /// # Errors
+    ///
+    /// Fails if none of stdin, stdout and stderr is requested.
+    pub fn streams(&self) -> Result<StreamOptions, String> {
         if !(self.stdin || self.stdout || self.stderr) {
             return Err("you must specify at least 1 of stdin, stdout, stderr".into());
         }
-        // A terminal has one output.
-        Ok(Streams { stdin: self.stdin, stdout: self.stdout, stderr: self.stderr && !self.tty, tty: self.tty })
+        // A TTY merges stderr into stdout.
+        Ok(StreamOptions { stdin: self.stdin, stdout: self.stdout, stderr: self.stderr && !self.tty, tty: self.tty })
     }
 }
 
@@ -61,17 +67,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries() {
-        let wanted = Wanted::parse(Some("command=sh&command=-c&command=echo+%22a%26b%22&input=1&output=1&error=1&tty=0&x=y")).unwrap();
-        assert_eq!(wanted.command, ["sh", "-c", "echo \"a&b\""]);
-        assert_eq!(wanted.streams().unwrap(), Streams { stdin: true, stdout: true, stderr: true, tty: false });
-        let terminal = Wanted::parse(Some("command=sh&output=true&error=true&tty=true")).unwrap();
-        assert_eq!(terminal.streams().unwrap(), Streams { stdin: false, stdout: true, stderr: false, tty: true });
-        assert_eq!(Wanted::parse(Some("port=80&port=443")).unwrap().ports, [80, 443]);
-        for wrong in ["port=x", "port=70000", "port=", "command=%FF"] {
-            assert!(Wanted::parse(Some(wrong)).is_err(), "{wrong}");
+    fn parses_queries() {
+        let parsed = StreamQuery::parse(Some("command=sh&command=-c&command=echo+%22a%26b%22&input=1&output=1&error=1&tty=0&x=y")).unwrap();
+        assert_eq!(parsed.command, ["sh", "-c", "echo \"a&b\""]);
+        assert_eq!(parsed.streams().unwrap(), StreamOptions { stdin: true, stdout: true, stderr: true, tty: false });
+        let terminal = StreamQuery::parse(Some("command=sh&output=true&error=true&tty=true")).unwrap();
+        assert_eq!(terminal.streams().unwrap(), StreamOptions { stdin: false, stdout: true, stderr: false, tty: true });
+        assert_eq!(StreamQuery::parse(Some("port=80&port=443")).unwrap().ports, [80, 443]);
+        for invalid in ["port=x", "port=70000", "port=", "command=%FF"] {
+            assert!(StreamQuery::parse(Some(invalid)).is_err(), "{invalid}");
         }
-        assert!(Wanted::parse(Some("command=sh&output=false")).unwrap().streams().is_err());
-        assert_eq!(Wanted::parse(None).unwrap(), Wanted::default());
+        assert!(StreamQuery::parse(Some("command=sh&output=false")).unwrap().streams().is_err());
+        assert_eq!(StreamQuery::parse(None).unwrap(), StreamQuery::default());
     }
 }

@@ -1,88 +1,91 @@
-//! Between a client and a program in a container.
+//! Relays stdio between a client and an exec or attached process.
 //!
-//! In: the ends of a remote command and of a process, executed or joined. Out: the process's exit code. Never: stops a program because its
-//! client has left, except that an executed one's terminal is hung up; holds more than one chunk of each direction.
+//! At most one chunk is buffered per direction. A disconnecting client does not stop the process,
+//! except that an exec's TTY is hung up.
 
 use std::future::pending;
 
 use bytes::BytesMut;
 use futures::future::OptionFuture;
 use piecework_runtime::{Input, Output, Process, Terminal};
-use piecework_streaming::{Incoming, LastWord, Outcome, Outgoing, RemoteCommand, Resizes};
+use piecework_streaming::{Incoming, StatusSender, Outcome, Outgoing, RemoteCommand, ResizeReceiver};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::limits::{EXEC_OUTPUT_GRACE, LEFT_INPUT_PATIENCE, STREAM_READ_BYTES};
+use crate::limits::{EXEC_OUTPUT_GRACE, STDIN_DRAIN_TIMEOUT, STREAM_READ_BYTES};
 
-/// What becomes of a process whose client has left.
+/// How a process is treated when its client disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leaving {
-    /// An executed program without a terminal goes on, as the kubelet has it. Its input ends with the client, and so does its output: if it
-    /// writes on it is told so (SIGPIPE), and nobody has to read what nobody wants.
-    GoesOn,
-    /// A container's own program does not notice. What the client has sent still reaches it: many can say only by leaving that it was all.
-    Detaches,
-    /// The same, and the end of its input is the client's leave: it is told so, and nothing more.
-    DetachesAfterInput,
+pub enum OnDisconnect {
+    /// As in the kubelet, an exec process without a TTY keeps running. Its stdin and outputs are
+    /// closed, so further writes raise SIGPIPE.
+    KeepRunning,
+    /// An attached process is unaffected. Input already sent is still delivered, since many clients
+    /// can only signal EOF by disconnecting.
+    Detach,
+    /// Like `Detach`, but EOF on stdin also ends the session successfully.
+    DetachAfterInput,
 }
 
-/// Runs until the process has ended, and tells the client; or until the client has left and its input was passed on.
-pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>, leaving: Leaving) {
-    let RemoteCommand { stdin, stdout, stderr, resize, last_word } = client;
+/// Relays until the process exits and its status is sent, or until the client has disconnected and
+/// its input is delivered.
+pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>, on_disconnect: OnDisconnect) {
+    let RemoteCommand { stdin, stdout, stderr, resize, status: status_stream } = client;
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
-    // Dropping its terminal hangs an executed program up.
-    let hangs_up = terminal.is_some() && leaving == Leaving::GoesOn;
-    let ends_with_input = leaving == Leaving::DetachesAfterInput && stdin.is_some() && input.is_some();
+    // Dropping the TTY sends a hangup to an exec process.
+    let hangs_up = terminal.is_some() && on_disconnect == OnDisconnect::KeepRunning;
+    let ends_with_input = on_disconnect == OnDisconnect::DetachAfterInput && stdin.is_some() && input.is_some();
     let mut input = Some(Box::pin(copy_in(stdin, input)));
     let mut sizes = Box::pin(async {
-        resizes(resize, terminal).await;
+        apply_resizes(resize, terminal).await;
         pending::<()>().await;
     });
-    let (ended, has_ended) = watch::channel(false);
-    let mut outputs = Some(Box::pin(async { tokio::join!(copy_out(output, stdout, &has_ended), copy_out(errors, stderr, &has_ended)) }));
-    let mut gone = Box::pin(last_word.gone());
-    let left = last_word.gone();
-    let mut left_long_ago = Box::pin(async {
-        left.await;
-        sleep(LEFT_INPUT_PATIENCE).await;
+    let (exited, has_exited) = watch::channel(false);
+    let mut outputs = Some(Box::pin(async { tokio::join!(copy_out(output, stdout, &has_exited), copy_out(errors, stderr, &has_exited)) }));
+    let mut disconnected = Box::pin(status_stream.disconnected());
+    let disconnect = status_stream.disconnected();
+    let mut drain_timeout = Box::pin(async {
+        disconnect.await;
+        sleep(STDIN_DRAIN_TIMEOUT).await;
     });
-    let mut last_word: Option<LastWord> = Some(last_word);
+    let mut status_stream: Option<StatusSender> = Some(status_stream);
     let code = loop {
         tokio::select! {
             biased;
             code = &mut exit => break code,
             _ = OptionFuture::from(outputs.as_mut()), if outputs.is_some() => outputs = None,
-            () = &mut gone, if last_word.is_some() => {
+            () = &mut disconnected, if status_stream.is_some() => {
                 if hangs_up {
                     return;
                 }
-                last_word = None;
+                status_stream = None;
                 outputs = None;
             }
             _ = OptionFuture::from(input.as_mut()), if input.is_some() => input = None,
-            () = &mut left_long_ago => return,
+            () = &mut drain_timeout => return,
             () = &mut sizes => {}
         }
         if ends_with_input && input.is_none() {
             outputs = None;
             break Ok(0);
         }
-        // Nobody waits for the exit code, and who has left no longer counts against the limit of streams: nothing is kept open for him.
-        if last_word.is_none() && input.is_none() {
+        // The exit code is no longer needed, and a disconnected client does not count against the
+        // stream limit, so release everything.
+        if status_stream.is_none() && input.is_none() {
             return;
         }
     };
     if let Some(outputs) = outputs {
-        // What a container's own program wrote last may be much, and ends with the container. One that was executed may have left another
-        // behind that holds its streams open.
-        if leaving == Leaving::GoesOn {
-            ended.send_replace(true);
+        // An attached container's output ends with the container, so drain it fully. An exec
+        // process may have left a child that holds its streams open.
+        if on_disconnect == OnDisconnect::KeepRunning {
+            exited.send_replace(true);
         }
         tokio::select! {
             biased;
             _ = outputs => {}
-            () = gone, if last_word.is_some() => return,
+            () = disconnected, if status_stream.is_some() => return,
         }
     }
     drop((input, sizes));
@@ -90,8 +93,8 @@ pub async fn relay(client: RemoteCommand, process: Process, command: Vec<String>
         Ok(code) => Outcome::Exited { code, command },
         Err(error) => Outcome::Failed(error.to_string()),
     };
-    if let Some(last_word) = last_word {
-        last_word.say(&outcome).await;
+    if let Some(status_stream) = status_stream {
+        status_stream.finish(&outcome).await;
     }
 }
 
@@ -99,15 +102,16 @@ async fn copy_in(from: Option<Incoming>, to: Option<Input>) {
     let (Some(mut from), Some(mut to)) = (from, to) else { return };
     while let Some(bytes) = from.recv().await {
         if to.write_all(&bytes).await.is_err() {
-            // The program does not read any more: what comes is discarded with `from`.
+            // The process closed stdin. Dropping `from` discards further input.
             return;
         }
     }
     let _ = to.shutdown().await;
 }
 
-/// Reads to the end, also what the client did not ask for: a program must not be stopped by a full pipe. Ends with the client.
-async fn copy_out(from: Option<Output>, to: Option<Outgoing>, ended: &watch::Receiver<bool>) {
+/// Copies output until EOF or until the client disconnects. Unrequested streams are drained too, so
+/// that the process does not block on a full pipe.
+async fn copy_out(from: Option<Output>, to: Option<Outgoing>, exited: &watch::Receiver<bool>) {
     let Some(mut from) = from else { return };
     let mut buffer = BytesMut::new();
     loop {
@@ -115,7 +119,7 @@ async fn copy_out(from: Option<Output>, to: Option<Outgoing>, ended: &watch::Rec
         let read = tokio::select! {
             biased;
             read = from.read_buf(&mut buffer) => read,
-            () = silence_after(ended.clone()) => break,
+            () = idle_after_exit(exited.clone()) => break,
         };
         match read {
             Ok(0) | Err(_) => break,
@@ -134,15 +138,16 @@ async fn copy_out(from: Option<Output>, to: Option<Outgoing>, ended: &watch::Rec
     }
 }
 
-/// Returns when a program that has ended has written nothing for so long. A client that reads slowly loses nothing by it.
-async fn silence_after(mut ended: watch::Receiver<bool>) {
-    if ended.wait_for(|ended| *ended).await.is_err() {
+/// Resolves `EXEC_OUTPUT_GRACE` after the process has exited. It restarts for each read, so a slow
+/// client loses no output.
+async fn idle_after_exit(mut exited: watch::Receiver<bool>) {
+    if exited.wait_for(|exited| *exited).await.is_err() {
         return pending().await;
     }
     sleep(EXEC_OUTPUT_GRACE).await;
 }
 
-async fn resizes(sizes: Option<Resizes>, terminal: Option<Box<dyn Terminal>>) {
+async fn apply_resizes(sizes: Option<ResizeReceiver>, terminal: Option<Box<dyn Terminal>>) {
     let Some(terminal) = terminal else { return };
     let Some(mut sizes) = sizes else { return pending().await };
     while let Some(size) = sizes.next().await {
@@ -150,7 +155,7 @@ async fn resizes(sizes: Option<Resizes>, terminal: Option<Box<dyn Terminal>>) {
         if (size.width, size.height) != (0, 0)
             && let Err(error) = terminal.resize(size.width, size.height)
         {
-            tracing::debug!(%error, "resizing a terminal");
+            tracing::debug!(%error, "failed to resize terminal");
         }
     }
 }
@@ -160,41 +165,41 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use bytes::Bytes;
     use piecework_streaming::spdy::{Encoder, Frame, Headers};
-    use piecework_streaming::{Protocol, Streams};
+    use piecework_streaming::{Protocol, StreamOptions};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_leaves_has_his_input_passed_on_and_nothing_more_is_waited_for() {
-        for leaving in [Leaving::Detaches, Leaving::GoesOn] {
-            let (_, command) = sent_input(false).await;
-            tokio::time::timeout(std::time::Duration::from_secs(3600), feed_a_program_that_never_ends(command, leaving)).await.unwrap();
+    async fn delivers_input_after_disconnect_then_returns() {
+        for on_disconnect in [OnDisconnect::Detach, OnDisconnect::KeepRunning] {
+            let (_, command) = send_input(false).await;
+            tokio::time::timeout(std::time::Duration::from_secs(3600), relay_to_endless_process(command, on_disconnect)).await.unwrap();
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn input_that_is_never_read_is_given_up() {
-        let (_, command) = sent_input(false).await;
-        let (input, _program) = tokio::io::duplex(10);
+    async fn unread_input_times_out() {
+        let (_, command) = send_input(false).await;
+        let (input, _process_end) = tokio::io::duplex(10);
         let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
-        tokio::time::timeout(2 * LEFT_INPUT_PATIENCE, relay(command, process, Vec::new(), Leaving::GoesOn)).await.unwrap();
+        tokio::time::timeout(2 * STDIN_DRAIN_TIMEOUT, relay(command, process, Vec::new(), OnDisconnect::KeepRunning)).await.unwrap();
     }
 
-    /// So GitLab's runner gives a container each stage of a build, and waits for the answer before it goes on.
+    /// GitLab Runner sends each build stage this way and waits for the response before continuing.
     #[tokio::test(start_paused = true)]
-    async fn who_stays_after_his_input_is_told_that_it_was_passed_on() {
-        let (mut client, command) = sent_input(true).await;
-        let answer = async move {
-            let mut answer = Vec::new();
-            while !answer.windows(7).any(|word| word == b"Success") {
-                assert!(client.read_buf(&mut answer).await.unwrap() > 0, "{answer:?}");
+    async fn stdin_eof_reports_success_to_attached_client() {
+        let (mut client, command) = send_input(true).await;
+        let response = async move {
+            let mut response = Vec::new();
+            while !response.windows(7).any(|window| window == b"Success") {
+                assert!(client.read_buf(&mut response).await.unwrap() > 0, "{response:?}");
             }
         };
-        let both = async { tokio::join!(feed_a_program_that_never_ends(command, Leaving::DetachesAfterInput), answer) };
+        let both = async { tokio::join!(relay_to_endless_process(command, OnDisconnect::DetachAfterInput), response) };
         tokio::time::timeout(std::time::Duration::from_secs(3600), both).await.unwrap();
     }
 
-    async fn sent_input(last: bool) -> (tokio::io::DuplexStream, RemoteCommand) {
+    async fn send_input(last: bool) -> (tokio::io::DuplexStream, RemoteCommand) {
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
         for (stream, kind) in [(1, "error"), (3, "stdin")] {
@@ -203,15 +208,15 @@ mod tests {
         }
         encoder.write(&Frame::Data { stream: 3, bytes: Bytes::from(vec![7; 200_000]), last }, &mut sent);
         client.write_all(&sent).await.unwrap();
-        let wanted = Streams { stdin: true, stdout: false, stderr: false, tty: false };
-        (client, RemoteCommand::open(server, Protocol::SpdyCommand, wanted).await.unwrap())
+        let streams = StreamOptions { stdin: true, stdout: false, stderr: false, tty: false };
+        (client, RemoteCommand::open(server, Protocol::SpdyCommand, streams).await.unwrap())
     }
 
-    async fn feed_a_program_that_never_ends(command: RemoteCommand, leaving: Leaving) {
-        let (input, mut program) = tokio::io::duplex(10);
+    async fn relay_to_endless_process(command: RemoteCommand, on_disconnect: OnDisconnect) {
+        let (input, mut process_end) = tokio::io::duplex(10);
         let process = Process { stdin: Some(Box::new(input)), stdout: None, stderr: None, terminal: None, exit: Box::pin(pending()) };
         let mut read = Vec::new();
-        let ((), count) = tokio::join!(relay(command, process, Vec::new(), leaving), program.read_to_end(&mut read));
+        let ((), count) = tokio::join!(relay(command, process, Vec::new(), on_disconnect), process_end.read_to_end(&mut read));
         assert_eq!(count.unwrap(), 200_000);
     }
 }

@@ -1,6 +1,5 @@
-//! The routes of streams, and what is refused before an upgrade.
-//!
-//! In: requests. Out: `101 Switching Protocols` and a task for the connection, or a refusal with a text. Never: blocks the server.
+//! HTTP routes for exec, attach and port-forward. Each handler validates the request, responds with
+//! `101 Switching Protocols` and spawns a task for the connection.
 
 use std::sync::Arc;
 
@@ -15,18 +14,18 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::negotiation::ACCEPTED_STREAM_PROTOCOL_VERSIONS;
 use piecework_streaming::port_forward::check_ports;
-use piecework_streaming::{Agreed, Outcome, PortForward, Protocol, Purpose, Refusal, RemoteCommand, Streams, negotiate};
+use piecework_streaming::{Negotiated, Outcome, PortForward, Protocol, Purpose, NegotiationError, RemoteCommand, StreamOptions, negotiate};
 use serde::Deserialize;
 
 use super::port_forward::{self, Target};
-use super::query::Wanted;
-use super::relay::{Leaving, relay};
+use super::query::StreamQuery;
+use super::relay::{OnDisconnect, relay};
 use crate::pod::spec;
 use crate::resolve::container::container_id;
-use crate::server::state::{Logs, attempts, says_ended};
+use crate::server::state::{ServerState, list_attempts, is_reported_terminated};
 
-/// The kubelet's paths; the Pod's uid may be left out.
-pub fn router(pods: Logs) -> Router {
+/// Builds the routes at the kubelet's paths. The Pod UID segment is optional.
+pub fn router(state: ServerState) -> Router {
     Router::new()
         .route("/exec/{namespace}/{pod}/{container}", get(exec).post(exec))
         .route("/exec/{namespace}/{pod}/{uid}/{container}", get(exec).post(exec))
@@ -34,11 +33,11 @@ pub fn router(pods: Logs) -> Router {
         .route("/attach/{namespace}/{pod}/{uid}/{container}", get(attach).post(attach))
         .route("/portForward/{namespace}/{pod}", get(port_forward).post(port_forward))
         .route("/portForward/{namespace}/{pod}/{uid}", get(port_forward).post(port_forward))
-        .with_state(pods)
+        .with_state(state)
 }
 
 #[derive(Debug, Deserialize)]
-struct Which {
+struct PathParams {
     namespace: String,
     pod: String,
     uid: Option<String>,
@@ -46,188 +45,189 @@ struct Which {
     container: String,
 }
 
-fn refused(code: u16, message: impl Into<String>) -> Refusal {
-    Refusal { code, message: message.into(), accepted: Vec::new() }
+fn reject(code: u16, message: impl Into<String>) -> NegotiationError {
+    NegotiationError { code, message: message.into(), accepted: Vec::new() }
 }
 
-fn answer(refusal: Refusal) -> Response {
-    let code = StatusCode::from_u16(refusal.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+fn rejection_response(rejection: NegotiationError) -> Response {
+    let code = StatusCode::from_u16(rejection.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut headers = HeaderMap::new();
-    for name in refusal.accepted {
+    for name in rejection.accepted {
         headers.append(ACCEPTED_STREAM_PROTOCOL_VERSIONS, HeaderValue::from_static(name));
     }
-    (code, headers, refusal.message).into_response()
+    (code, headers, rejection.message).into_response()
 }
 
-async fn find(pods: &Logs, which: &Which) -> Result<Arc<Pod>, Refusal> {
-    let missing = || refused(404, format!("pod {:?} not found", format!("{}/{}", which.namespace, which.pod)));
-    let pod = pods.pod(&which.namespace, &which.pod).await.ok_or_else(missing)?;
-    match &which.uid {
+async fn find_pod(state: &ServerState, params: &PathParams) -> Result<Arc<Pod>, NegotiationError> {
+    let missing = || reject(404, format!("pod {:?} not found", format!("{}/{}", params.namespace, params.pod)));
+    let pod = state.pod(&params.namespace, &params.pod).await.ok_or_else(missing)?;
+    match &params.uid {
         Some(uid) if pod.metadata.uid.as_ref() != Some(uid) => Err(missing()),
         _ => Ok(pod),
     }
 }
 
-/// The id of the container that runs under this name. `missing`: what is said when there is none.
-async fn running(pods: &Logs, pod: &Pod, container: &str, missing: String) -> Result<String, Refusal> {
+/// Returns the ID of the container's running attempt, or a 404 with the message `missing`.
+async fn find_running_container(state: &ServerState, pod: &Pod, container: &str, missing: String) -> Result<String, NegotiationError> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     if !spec::has_container(pod, container) {
-        return Err(refused(400, format!("container {container} is not valid for pod {name}")));
+        return Err(reject(400, format!("container {container} is not valid for pod {name}")));
     }
-    let attempts = attempts(&pods.context.paths.container_logs(pod, container)).await;
+    let attempts = list_attempts(&state.context.paths.container_logs(pod, container)).await;
     let newest = attempts.last().map(|newest| container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, *newest));
-    newest.filter(|id| !says_ended(pod, id)).ok_or_else(|| refused(404, missing))
+    newest.filter(|id| !is_reported_terminated(pod, id)).ok_or_else(|| reject(404, missing))
 }
 
-/// Takes the connection of a request whose protocol is agreed on.
-fn agree(purpose: Purpose, request: &mut Request) -> Result<(Agreed, OnUpgrade), Refusal> {
-    let agreed = negotiate(purpose, request.headers())?;
-    let upgrade = request.extensions_mut().remove::<OnUpgrade>().ok_or_else(|| refused(400, "this connection cannot be upgraded"))?;
-    Ok((agreed, upgrade))
+/// Negotiates the stream protocol and takes the request's upgrade handle.
+fn negotiate_upgrade(purpose: Purpose, request: &mut Request) -> Result<(Negotiated, OnUpgrade), NegotiationError> {
+    let negotiated = negotiate(purpose, request.headers())?;
+    let upgrade = request.extensions_mut().remove::<OnUpgrade>().ok_or_else(|| reject(400, "this connection cannot be upgraded"))?;
+    Ok((negotiated, upgrade))
 }
 
-fn switch(headers: HeaderMap) -> Response {
+fn switch_protocols(headers: HeaderMap) -> Response {
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
-async fn exec(State(pods): State<Logs>, Path(which): Path<Which>, mut request: Request) -> Response {
-    match prepare_exec(&pods, &which, &mut request).await {
-        Ok((agreed, work)) => {
-            tokio::spawn(work.run(agreed.protocol, pods));
-            switch(agreed.headers)
+async fn exec(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+    match prepare_exec(&state, &params, &mut request).await {
+        Ok((negotiated, session)) => {
+            tokio::spawn(session.run(negotiated.protocol, state));
+            switch_protocols(negotiated.headers)
         }
-        Err(refusal) => answer(refusal),
+        Err(rejection) => rejection_response(rejection),
     }
 }
 
-/// A program to run when the connection has been upgraded.
+/// An exec session that starts once the connection is upgraded.
 struct Exec {
     upgrade: OnUpgrade,
     container: String,
-    wanted: Wanted,
+    query: StreamQuery,
 }
 
-async fn prepare_exec(pods: &Logs, which: &Which, request: &mut Request) -> Result<(Agreed, Exec), Refusal> {
-    let pod = find(pods, which).await?;
-    let wanted = Wanted::parse(request.uri().query()).map_err(|why| refused(400, why))?;
-    if wanted.command.is_empty() {
-        return Err(refused(400, "you must specify at least 1 command"));
+async fn prepare_exec(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Exec), NegotiationError> {
+    let pod = find_pod(state, params).await?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    if query.command.is_empty() {
+        return Err(reject(400, "you must specify at least 1 command"));
     }
-    wanted.streams().map_err(|why| refused(400, why))?;
-    let container = running(pods, &pod, &which.container, format!("container not found ({:?})", which.container)).await?;
-    let (agreed, upgrade) = agree(Purpose::Command, request)?;
-    Ok((agreed, Exec { upgrade, container, wanted }))
+    query.streams().map_err(|message| reject(400, message))?;
+    let container = find_running_container(state, &pod, &params.container, format!("container not found ({:?})", params.container)).await?;
+    let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
+    Ok((negotiated, Exec { upgrade, container, query }))
 }
 
 impl Exec {
-    async fn run(self, protocol: Protocol, pods: Logs) {
-        let Ok(streams) = self.wanted.streams() else { return };
+    async fn run(self, protocol: Protocol, state: ServerState) {
+        let Ok(streams) = self.query.streams() else { return };
         let Some(client) = open(self.upgrade, protocol, streams).await else { return };
-        let spec = ExecSpec { args: self.wanted.command.clone(), stdin: streams.stdin, tty: streams.tty, ..ExecSpec::default() };
-        match pods.context.runtime.exec(&self.container, &spec).await {
-            Ok(process) => relay(client, process, self.wanted.command, Leaving::GoesOn).await,
+        let spec = ExecSpec { args: self.query.command.clone(), stdin: streams.stdin, tty: streams.tty, ..ExecSpec::default() };
+        match state.context.runtime.exec(&self.container, &spec).await {
+            Ok(process) => relay(client, process, self.query.command, OnDisconnect::KeepRunning).await,
             Err(error) => {
-                let RemoteCommand { last_word, .. } = client;
-                last_word.say(&Outcome::Failed(format!("error executing command in container: {error}"))).await;
+                let RemoteCommand { status, .. } = client;
+                status.finish(&Outcome::Failed(format!("error executing command in container: {error}"))).await;
             }
         }
     }
 }
 
-async fn attach(State(pods): State<Logs>, Path(which): Path<Which>, mut request: Request) -> Response {
-    match prepare_attach(&pods, &which, &mut request).await {
-        Ok((agreed, work)) => {
-            tokio::spawn(work.run(agreed.protocol, pods));
-            switch(agreed.headers)
+async fn attach(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+    match prepare_attach(&state, &params, &mut request).await {
+        Ok((negotiated, session)) => {
+            tokio::spawn(session.run(negotiated.protocol, state));
+            switch_protocols(negotiated.headers)
         }
-        Err(refusal) => answer(refusal),
+        Err(rejection) => rejection_response(rejection),
     }
 }
 
-/// A container to join when the connection has been upgraded.
+/// An attach session that starts once the connection is upgraded.
 struct Attach {
     upgrade: OnUpgrade,
     container: String,
-    streams: Streams,
-    leaving: Leaving,
+    streams: StreamOptions,
+    on_disconnect: OnDisconnect,
 }
 
-async fn prepare_attach(pods: &Logs, which: &Which, request: &mut Request) -> Result<(Agreed, Attach), Refusal> {
-    let pod = find(pods, which).await?;
-    let wanted = Wanted::parse(request.uri().query()).map_err(|why| refused(400, why))?;
-    let streams = wanted.streams().map_err(|why| refused(400, why))?;
-    let missing = format!("container {} not found in pod {}_{}", which.container, which.pod, which.namespace);
-    let container = running(pods, &pod, &which.container, missing).await?;
-    let (agreed, upgrade) = agree(Purpose::Command, request)?;
-    // Without a terminal containerd and CRI-O do the same. With one they differ: who listens then stays.
-    let own = spec::find_container(&pod, &which.container);
-    let may_stay = streams.tty || own.is_none_or(|container| container.stdin_once == Some(true) || container.tty == Some(true));
-    // Where the runtime ends it, only the runtime knows when all input has arrived.
-    let stays = may_stay && (streams.stdout || streams.stderr) || pods.context.runtime.detaches_after_input();
-    Ok((agreed, Attach { upgrade, container, streams, leaving: if stays { Leaving::Detaches } else { Leaving::DetachesAfterInput } }))
+async fn prepare_attach(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Attach), NegotiationError> {
+    let pod = find_pod(state, params).await?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let streams = query.streams().map_err(|message| reject(400, message))?;
+    let missing = format!("container {} not found in pod {}_{}", params.container, params.pod, params.namespace);
+    let container = find_running_container(state, &pod, &params.container, missing).await?;
+    let (negotiated, upgrade) = negotiate_upgrade(Purpose::Command, request)?;
+    // Without a TTY this matches both containerd and CRI-O. With one they differ, and a client that
+    // reads output stays attached.
+    let container_spec = spec::find_container(&pod, &params.container);
+    let may_stay = streams.tty || container_spec.is_none_or(|container| container.stdin_once == Some(true) || container.tty == Some(true));
+    // If the runtime detaches on its own, only it knows when all input has been delivered.
+    let stays = may_stay && (streams.stdout || streams.stderr) || state.context.runtime.detaches_after_input();
+    Ok((negotiated, Attach { upgrade, container, streams, on_disconnect: if stays { OnDisconnect::Detach } else { OnDisconnect::DetachAfterInput } }))
 }
 
 impl Attach {
-    async fn run(self, protocol: Protocol, pods: Logs) {
+    async fn run(self, protocol: Protocol, state: ServerState) {
         let Some(client) = open(self.upgrade, protocol, self.streams).await else { return };
-        match pods.context.runtime.attach(&self.container, self.streams.stdin).await {
-            Ok(process) => relay(client, process, Vec::new(), self.leaving).await,
+        match state.context.runtime.attach(&self.container, self.streams.stdin).await {
+            Ok(process) => relay(client, process, Vec::new(), self.on_disconnect).await,
             Err(error) => {
-                let RemoteCommand { last_word, .. } = client;
-                last_word.say(&Outcome::Failed(format!("error attaching to container: {error}"))).await;
+                let RemoteCommand { status, .. } = client;
+                status.finish(&Outcome::Failed(format!("error attaching to container: {error}"))).await;
             }
         }
     }
 }
 
-async fn open(upgrade: OnUpgrade, protocol: Protocol, streams: Streams) -> Option<RemoteCommand> {
+async fn open(upgrade: OnUpgrade, protocol: Protocol, streams: StreamOptions) -> Option<RemoteCommand> {
     let socket = match upgrade.await {
         Ok(socket) => TokioIo::new(socket),
         Err(error) => {
-            tracing::debug!(%error, "upgrading a connection");
+            tracing::debug!(%error, "failed to upgrade connection");
             return None;
         }
     };
     match RemoteCommand::open(socket, protocol, streams).await {
         Ok(client) => Some(client),
         Err(error) => {
-            tracing::debug!(%error, "opening the streams of a command");
+            tracing::debug!(%error, "failed to open remote command streams");
             None
         }
     }
 }
 
-async fn port_forward(State(pods): State<Logs>, Path(which): Path<Which>, mut request: Request) -> Response {
-    match prepare_forward(&pods, &which, &mut request).await {
-        Ok((agreed, work)) => {
-            tokio::spawn(work.run(agreed.protocol));
-            switch(agreed.headers)
+async fn port_forward(State(state): State<ServerState>, Path(params): Path<PathParams>, mut request: Request) -> Response {
+    match prepare_forward(&state, &params, &mut request).await {
+        Ok((negotiated, session)) => {
+            tokio::spawn(session.run(negotiated.protocol));
+            switch_protocols(negotiated.headers)
         }
-        Err(refusal) => answer(refusal),
+        Err(rejection) => rejection_response(rejection),
     }
 }
 
-/// Connections to pass on when the client's has been upgraded.
+/// A port-forward session that starts once the connection is upgraded.
 struct Forward {
     upgrade: OnUpgrade,
     target: Target,
     ports: Vec<u16>,
 }
 
-async fn prepare_forward(pods: &Logs, which: &Which, request: &mut Request) -> Result<(Agreed, Forward), Refusal> {
-    let pod = find(pods, which).await?;
-    let wanted = Wanted::parse(request.uri().query()).map_err(|why| refused(400, why))?;
-    let (agreed, upgrade) = agree(Purpose::PortForward, request)?;
-    if matches!(agreed.protocol, Protocol::WebSocketPorts(_)) {
-        check_ports(&wanted.ports).map_err(|error| refused(400, error.to_string()))?;
+async fn prepare_forward(state: &ServerState, params: &PathParams, request: &mut Request) -> Result<(Negotiated, Forward), NegotiationError> {
+    let pod = find_pod(state, params).await?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let (negotiated, upgrade) = negotiate_upgrade(Purpose::PortForward, request)?;
+    if matches!(negotiated.protocol, Protocol::WebSocketPorts(_)) {
+        check_ports(&query.ports).map_err(|error| reject(400, error.to_string()))?;
     }
     let target = Target {
-        runtime: Arc::clone(&pods.context.runtime),
+        runtime: Arc::clone(&state.context.runtime),
         sandbox: pod.metadata.uid.clone().unwrap_or_default(),
-        pod: format!("{}_{}", which.pod, which.namespace),
-        address: wanted.outside.then(|| pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()),
+        pod: format!("{}_{}", params.pod, params.namespace),
+        address: query.outside.then(|| pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()),
     };
-    Ok((agreed, Forward { upgrade, target, ports: wanted.ports }))
+    Ok((negotiated, Forward { upgrade, target, ports: query.ports }))
 }
 
 impl Forward {
@@ -235,9 +235,9 @@ impl Forward {
         match self.upgrade.await {
             Ok(socket) => match PortForward::open(TokioIo::new(socket), protocol, &self.ports).await {
                 Ok(client) => port_forward::forward(self.target, client).await,
-                Err(error) => tracing::debug!(%error, "opening a port-forward"),
+                Err(error) => tracing::debug!(%error, "failed to open port-forward streams"),
             },
-            Err(error) => tracing::debug!(%error, "upgrading a connection"),
+            Err(error) => tracing::debug!(%error, "failed to upgrade connection"),
         }
     }
 }
@@ -250,17 +250,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_that_the_status_calls_ended() {
-        let ended = |id: &str| json!({"terminated": {"exitCode": 0, "containerID": format!("piecework://{id}")}});
+    fn detects_terminated_attempts_in_status() {
+        let terminated = |id: &str| json!({"terminated": {"exitCode": 0, "containerID": format!("piecework://{id}")}});
         let status = |name: &str, state: Value, last: Value| json!({"name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state, "lastState": last});
         let pod: Pod = piecework_codec::from_value(json!({"status": {
-            "initContainerStatuses": [status("i", ended("u_i_0"), json!({}))],
-            "containerStatuses": [status("a", json!({"running": {}}), ended("u_a_0"))],
+            "initContainerStatuses": [status("i", terminated("u_i_0"), json!({}))],
+            "containerStatuses": [status("a", json!({"running": {}}), terminated("u_a_0"))],
         }}))
         .unwrap();
-        for (id, wanted) in [("u_i_0", true), ("u_a_0", true), ("u_a_1", false)] {
-            assert_eq!(says_ended(&pod, id), wanted, "{id}");
+        for (id, expected) in [("u_i_0", true), ("u_a_0", true), ("u_a_1", false)] {
+            assert_eq!(is_reported_terminated(&pod, id), expected, "{id}");
         }
-        assert!(!says_ended(&Pod::default(), "u_a_0"));
+        assert!(!is_reported_terminated(&Pod::default(), "u_a_0"));
     }
 }

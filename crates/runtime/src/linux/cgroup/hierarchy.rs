@@ -1,7 +1,7 @@
-//! Making, limiting, emptying and removing cgroups.
+//! Creates, limits, kills and removes cgroups.
 //!
-//! In: paths and limits chosen by `cgroup`. Out: directories under the cgroup mounts.
-//! Never: touches a cgroup outside `/piecework/<root>` and `/piecework/<root>.shared`; never polls for a group to become empty.
+//! The runtime's cgroups live under `/piecework/<root>` and `/piecework/<root>.shared`. Killing
+//! waits on pidfds instead of polling for an empty cgroup.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -21,76 +21,96 @@ use crate::{
     shim::confinement,
 };
 
-/// Rounds of killing before a cgroup counts as stuck: each round kills all that was forked during the one before.
-const KILL_ROUNDS: usize = 32;
-/// Of the processes that a round kills it waits for the last so many: each takes a file descriptor meanwhile.
-const KILLED_PROCESSES_AWAITED: usize = 512;
-/// How long one killed process may take to disappear, in milliseconds (uninterruptible I/O).
-const KILLED_PROCESS_WAIT_MS: u16 = 5_000;
+/// Kill rounds before giving up. Each round kills the processes forked during the previous one.
+const MAX_KILL_ROUNDS: usize = 32;
+/// A round waits only for this many of the last processes it killed, because each needs a pidfd.
+const MAX_AWAITED_PIDFDS: usize = 512;
+/// How long to wait for a killed process, which may be in uninterruptible I/O.
+const KILL_TIMEOUT_MS: u16 = 5_000;
 
-/// In every cgroup: who is in it.
-pub(crate) const PROCESSES: &str = "cgroup.procs";
+/// The file that lists a cgroup's processes.
+pub(crate) const CGROUP_PROCS: &str = "cgroup.procs";
 
-/// This machine's layout.
+/// Detects the host's cgroup layout.
+///
+/// # Errors
+///
+/// Fails if the mount table cannot be read or, when running as root, no cgroup filesystem is
+/// mounted.
 pub fn detect() -> Result<Layout, Error> {
-    let mounts = crate::mounts::text().context(|| "read /proc/self/mountinfo".into())?;
-    match cgroup::layout(&mounts) {
-        layout if rootless::is_inside() => Ok(layout.map_or(Layout::Absent, delegated)),
-        Some(layout) => Ok(usable(layout)),
+    let mounts = crate::mounts::read_mountinfo().context(|| "read /proc/self/mountinfo".into())?;
+    match cgroup::parse_layout(&mounts) {
+        layout if rootless::is_active() => Ok(layout.map_or(Layout::Absent, restrict_to_delegated)),
+        Some(layout) => Ok(drop_read_only_hierarchies(layout)),
         None => Err(Error::Unsupported(
-            "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup, containers cannot be limited without it".into(),
+            "no cgroup filesystem is mounted: mount cgroup2 at /sys/fs/cgroup so that container limits can be enforced".into(),
         )),
     }
 }
 
-/// Without trees that nothing depends on and that cannot be written: a machine that is a container itself may see them read-only.
-fn usable(layout: Layout) -> Layout {
+/// Drops optional v1 hierarchies that are read-only, as they may be when the host is itself a
+/// container.
+fn drop_read_only_hierarchies(layout: Layout) -> Layout {
     match layout {
         Layout::V1 { mut controllers } => {
             let writable = |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
-            controllers.retain(|name, root| cgroup::is_own(name) || name == "devices" || writable(root));
+            controllers.retain(|name, root| cgroup::is_per_container(name) || name == "devices" || writable(root));
             Layout::V1 { controllers }
         }
         layout => layout,
     }
 }
 
-/// What of it this process may change. Without root that is the cgroup which a service manager gave to it or to its user, if any.
-fn delegated(layout: Layout) -> Layout {
-    let mine = |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
+/// Restricts the layout to the subtree delegated to this process or its user, if any, for rootless
+/// mode.
+fn restrict_to_delegated(layout: Layout) -> Layout {
+    let is_writable = |path: &Path| nix::unistd::access(path, nix::unistd::AccessFlags::W_OK).is_ok();
     match layout {
         Layout::V2 { root } => {
             let memberships = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-            let place = v2::highest(&root, cgroup::own_v2(&memberships), |place| mine(place) && mine(&place.join(PROCESSES)));
-            place.map_or(Layout::Absent, |root| Layout::V2 { root })
+            let directory = v2::delegation_root(&root, cgroup::original_v2_path(&memberships), |directory| is_writable(directory) && is_writable(&directory.join(CGROUP_PROCS)));
+            directory.map_or(Layout::Absent, |root| Layout::V2 { root })
         }
         Layout::V1 { mut controllers } => {
-            let all = controllers.keys().filter(|name| cgroup::is_own(name)).count();
-            controllers.retain(|_, root| mine(root));
-            let left = controllers.keys().filter(|name| cgroup::is_own(name)).count();
-            if all > 0 && left == all { Layout::V1 { controllers } } else { Layout::Absent }
+            let total = controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
+            controllers.retain(|_, root| is_writable(root));
+            let remaining = controllers.keys().filter(|name| cgroup::is_per_container(name)).count();
+            if total > 0 && remaining == total { Layout::V1 { controllers } } else { Layout::Absent }
         }
         Layout::Absent => Layout::Absent,
     }
 }
 
-/// Sees to it that cgroups can have limits. Call it before the first one is made. `top`: the one above all sandboxes'.
+/// Enables the v2 controllers for `top`, the parent of all sandbox cgroups. Call this before
+/// creating any.
+///
+/// # Errors
+///
+/// Fails if a cgroup cannot be created or processes cannot be moved out of the root.
 pub fn prepare(layout: &Layout, top: &str) -> Result<(), Error> {
     let Layout::V2 { root } = layout else { return Ok(()) };
     v2::prepare(root, &root.join(top.trim_start_matches('/')))
 }
 
-/// Makes the cgroup with its parents, on v1 only for controllers that ordinary containers do not share one of.
+/// Creates a cgroup and its parents, skipping shared v1 hierarchies.
+///
+/// # Errors
+///
+/// Fails if a cgroup cannot be created.
 pub fn create(layout: &Layout, path: &str) -> Result<(), Error> {
     create_for(layout, path, |controller| !layout.is_shared(controller))
 }
 
-/// The same for one that others will be made in.
+/// Like [`create`], and also enables controllers for child cgroups.
+///
+/// # Errors
+///
+/// Fails if a cgroup cannot be created.
 pub fn create_parent(layout: &Layout, path: &str) -> Result<(), Error> {
     create(layout, path)?;
     if let Layout::V2 { root } = layout {
-        // Also if it was there: whoever made it may have been killed right after that.
-        v2::hand_down(root, &root.join(path.trim_start_matches('/')))?;
+        // Do this even if the cgroup existed: its creator may have been killed before this step.
+        v2::enable_controllers(root, &root.join(path.trim_start_matches('/')))?;
     }
     Ok(())
 }
@@ -102,59 +122,65 @@ pub fn enable_optional_controllers(layout: &Layout, path: &str) {
     let mut parent = root.clone();
     for name in Path::new(path.trim_start_matches('/')) {
         for controller in ["+cpuset", "+io", "+hugetlb"] {
-            let _ = fs::write(parent.join(v2::CONTROLLERS), controller);
+            let _ = fs::write(parent.join(v2::SUBTREE_CONTROL), controller);
         }
         parent.push(name);
     }
 }
 
-/// A service manager has itself told when a cgroup of its v1 tree is empty, by a program that the kernel starts each time.
-pub fn end_quietly(layout: &Layout, path: &str) {
+/// Clears `notify_on_release` on v1. Otherwise the kernel spawns the service manager's release
+/// agent each time the cgroup becomes empty.
+pub fn disable_release_agent(layout: &Layout, path: &str) {
     let Layout::V1 { .. } = layout else { return };
     for directory in layout.directories(path) {
         let _ = fs::write(directory.join("notify_on_release"), "0");
     }
 }
 
-/// Makes the cgroup with its parents, on v1 for these controllers.
-pub fn create_for(layout: &Layout, path: &str, wanted: impl Fn(&str) -> bool) -> Result<(), Error> {
+/// Creates a cgroup and its parents, on v1 only for the controllers that `include` accepts.
+///
+/// # Errors
+///
+/// Fails if a cgroup cannot be created or its cpuset cannot be initialized.
+pub fn create_for(layout: &Layout, path: &str, include: impl Fn(&str) -> bool) -> Result<(), Error> {
     match layout {
         Layout::Absent => {}
         Layout::V2 { root } => v2::create(root, &root.join(path.trim_start_matches('/')))?,
         Layout::V1 { controllers } => {
-            for (name, root) in controllers.iter().filter(|(name, _)| wanted(name)) {
-                make_with_parents(root, &root.join(path.trim_start_matches('/')), name == "cpuset")?;
+            for (name, root) in controllers.iter().filter(|(name, _)| include(name)) {
+                create_with_parents(root, &root.join(path.trim_start_matches('/')), name == "cpuset")?;
             }
         }
     }
     Ok(())
 }
 
-/// The deepest one first: its parents are there nearly always.
-fn make_with_parents(root: &Path, directory: &Path, cpuset: bool) -> Result<(), Error> {
+/// Tries the leaf first, since the parents usually exist.
+fn create_with_parents(root: &Path, directory: &Path, cpuset: bool) -> Result<(), Error> {
     match fs::create_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound && directory != root => {
             if let Some(parent) = directory.parent() {
-                make_with_parents(root, parent, cpuset)?;
+                create_with_parents(root, parent, cpuset)?;
             }
-            make_directory(directory)?;
+            create_directory(directory)?;
         }
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            return Err(error).context(|| format!("make cgroup {}", directory.display()));
+            return Err(error).context(|| format!("create cgroup {}", directory.display()));
         }
         _ => {}
     }
     if cpuset { inherit_cpuset(root, directory) } else { Ok(()) }
 }
 
-pub(crate) fn make_directory(path: &Path) -> Result<(), Error> {
+pub(crate) fn create_directory(path: &Path) -> Result<(), Error> {
     match fs::create_dir(path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error).context(|| format!("make cgroup {}", path.display())),
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error).context(|| format!("create cgroup {}", path.display())),
         _ => Ok(()),
     }
 }
 
-/// A new v1 cpuset is empty, and no process can enter it then, unless its parent was told that children start as copies.
+/// Copies the parent's CPUs and memory nodes. Without `cgroup.clone_children`, a new v1 cpuset is
+/// empty and cannot be joined.
 fn inherit_cpuset(root: &Path, directory: &Path) -> Result<(), Error> {
     let Some(parent) = directory.parent().filter(|_| directory != root) else { return Ok(()) };
     let mut filled = false;
@@ -177,15 +203,27 @@ fn inherit_cpuset(root: &Path, directory: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// The cgroup of the v2 tree that a process has to be made in: entering it later would wait as `move_self` says. `path` is what that takes.
-pub fn birthplace<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) -> Result<Option<File>, Error> {
+/// Opens the v2 cgroup for `CLONE_INTO_CGROUP`, which avoids the migration delay described at
+/// [`move_self`]. `path` maps controllers to cgroup paths.
+///
+/// # Errors
+///
+/// Fails if the cgroup cannot be opened.
+pub fn open_clone_target<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) -> Result<Option<File>, Error> {
     let (Some(root), Some(path)) = (layout.unified_root(), path(cgroup::UNIFIED)) else { return Ok(None) };
-    let place = root.join(path.trim_start_matches('/'));
-    File::open(&place).map(Some).context(|| format!("open cgroup {}", place.display()))
+    let directory = root.join(path.trim_start_matches('/'));
+    File::open(&directory).map(Some).context(|| format!("open cgroup {}", directory.display()))
 }
 
-/// Moves the calling process, which has one thread, into the v1 cgroups that `path` gives for each controller. Writing 0 to `tasks` moves
-/// just the calling thread; any other way of moving waits for an RCU grace period with all cgroups of the machine locked (measured: 15 ms).
+/// Moves the calling single-threaded process into the v1 cgroup that `path` returns for each
+/// controller.
+///
+/// Writing 0 to `tasks` moves only the calling thread. Every other method waits for an RCU grace
+/// period (about 15 ms) while holding the global cgroup lock.
+///
+/// # Errors
+///
+/// Fails if a `tasks` file cannot be written.
 pub fn move_self<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) -> Result<(), Error> {
     let Layout::V1 { controllers } = layout else { return Ok(()) };
     let mut done = BTreeSet::new();
@@ -199,8 +237,13 @@ pub fn move_self<'a>(layout: &Layout, path: impl Fn(&str) -> Option<&'a str>) ->
     Ok(())
 }
 
-/// Allows what `confinement::device_rules` says and nothing else; whether this machine can do that. On v1 whoever is inside already keeps
-/// what stays allowed throughout.
+/// Restricts the cgroup to `confinement::device_rules`. Returns `false` if the host cannot do that.
+///
+/// On v1, processes in the cgroup keep uninterrupted access to devices that remain allowed.
+///
+/// # Errors
+///
+/// Fails if the v1 device files cannot be read or written.
 pub fn restrict_devices(layout: &Layout, path: &str) -> Result<bool, Error> {
     if let Layout::V2 { root } = layout {
         return Ok(device_filter::attach(&root.join(path.trim_start_matches('/'))));
@@ -216,20 +259,24 @@ pub fn restrict_devices(layout: &Layout, path: &str) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// What to write to which file, so that a cgroup that allows the lines of `list` allows `rules`.
+/// Returns the `(file, rule)` writes that turn the allowlist `list` into `rules`.
 fn device_changes<'a>(list: &'a str, rules: &'a [String]) -> Vec<(&'static str, &'a str)> {
-    let refused = list.lines().filter(|line| !rules.iter().any(|rule| rule == line)).map(|line| ("devices.deny", line));
+    let denied = list.lines().filter(|line| !rules.iter().any(|rule| rule == line)).map(|line| ("devices.deny", line));
     let allowed = rules.iter().map(String::as_str).filter(|rule| !list.lines().any(|line| line == *rule));
-    refused.chain(allowed.map(|rule| ("devices.allow", rule))).collect()
+    denied.chain(allowed.map(|rule| ("devices.allow", rule))).collect()
 }
 
-/// Writes the limits. `leaf`: a container's cgroup.
-pub fn limit(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> Result<(), Error> {
+/// Applies resource limits. `leaf` is true for a container's cgroup.
+///
+/// # Errors
+///
+/// Fails if a write fails or, when running as root, a required controller is missing.
+pub fn apply_limits(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> Result<(), Error> {
     for limit in layout.limit_files(resources, leaf) {
         if let Some(directory) = layout.directory(limit.controller, path) {
             let file = directory.join(limit.file);
             match fs::write(&file, &limit.value) {
-                // The kernel would say that it is forbidden.
+                // A missing file would be reported as a misleading permission error.
                 Err(_) if directory.exists() && !file.exists() => {}
                 result => {
                     result.context(|| format!("write {} to {}", limit.value, file.display()))?;
@@ -237,10 +284,10 @@ pub fn limit(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> 
                 }
             }
         }
-        // What was not delegated is told of by `missing`.
-        if !limit.optional && !rootless::is_inside() {
+        // In rootless mode, `missing_controller` reports controllers that are not delegated.
+        if !limit.optional && !rootless::is_active() {
             return Err(Error::Unsupported(format!(
-                "Pods have no {} cgroup controller on this machine, which {} needs: enable it or remove the limit",
+                "no {} cgroup controller is available to Pods, but {} requires it: enable it or remove the limit",
                 limit.controller, limit.file
             )));
         }
@@ -248,48 +295,61 @@ pub fn limit(layout: &Layout, path: &str, resources: &Resources, leaf: bool) -> 
     Ok(())
 }
 
-/// Writes the limits of a sandbox's cgroup, and that of all sandboxes together: the cgroup above may be new too.
-pub fn limit_sandbox(layout: &Layout, path: &str, resources: &Resources) -> Result<(), Error> {
-    static FOR_PODS: LazyLock<Option<i64>> = LazyLock::new(pids::for_pods);
+/// Applies a sandbox's limits, and the PID limit of the parent cgroup, which may also be new.
+///
+/// # Errors
+///
+/// See [`apply_limits`].
+pub fn apply_sandbox_limits(layout: &Layout, path: &str, resources: &Resources) -> Result<(), Error> {
+    static POD_PIDS_LIMIT: LazyLock<Option<i64>> = LazyLock::new(pids::pod_limit);
     if let Some((top, _)) = path.rsplit_once('/') {
-        // No Pod has asked for it, so none fails where it cannot be had.
-        let _ = limit(layout, top, &Resources { pids_limit: *FOR_PODS, ..Resources::default() }, false);
+        // Best effort, since the Pod did not request this limit.
+        let _ = apply_limits(layout, top, &Resources { pids_limit: *POD_PIDS_LIMIT, ..Resources::default() }, false);
     }
-    limit(layout, path, resources, false)
+    apply_limits(layout, path, resources, false)
 }
 
-/// The controller of a limit that cannot be imposed: without root not all of them need have been given to this program.
-pub fn missing(layout: &Layout, resources: &Resources) -> Option<&'static str> {
-    let given = match layout {
+/// Returns a controller that `resources` needs but that is not delegated in rootless mode.
+pub fn missing_controller(layout: &Layout, resources: &Resources) -> Option<&'static str> {
+    let available = match layout {
         Layout::Absent => String::new(),
-        Layout::V2 { root } if rootless::is_inside() => fs::read_to_string(root.join(v2::CONTROLLERS)).unwrap_or_default(),
+        Layout::V2 { root } if rootless::is_active() => fs::read_to_string(root.join(v2::SUBTREE_CONTROL)).unwrap_or_default(),
         _ => return None,
     };
-    let asked = [
+    let requested = [
         ("memory", resources.memory_limit_bytes.is_some_and(|limit| limit > 0)),
         ("cpu", resources.cpu_quota_micros.is_some_and(|quota| quota > 0)),
     ];
-    asked.into_iter().find(|(name, asked)| *asked && !given.split_whitespace().any(|given| given == *name)).map(|(name, _)| name)
+    requested.into_iter().find(|(name, requested)| *requested && !available.split_whitespace().any(|available| available == *name)).map(|(name, _)| name)
 }
 
-/// How many processes of this cgroup were killed for lack of memory.
+/// Returns the cgroup's OOM kill count.
 pub fn oom_kills(layout: &Layout, path: &str) -> u64 {
-    layout.oom_file(path).and_then(|file| fs::read_to_string(file).ok()).map_or(0, |content| cgroup::oom_kills(&content))
+    layout.oom_file(path).and_then(|file| fs::read_to_string(file).ok()).map_or(0, |content| cgroup::parse_oom_kills(&content))
 }
 
-/// Kills everything in the cgroup and below, and returns when it is gone.
+/// Kills all processes in the cgroup and its descendants, and waits for them to exit.
+///
+/// # Errors
+///
+/// Fails if a process cannot be signaled or survives all kill rounds.
 pub fn kill(layout: &Layout, path: &str) -> Result<(), Error> {
-    for _ in 0..KILL_ROUNDS {
-        let Some(handles) = begin_to_kill(layout, path)? else { return Ok(()) };
-        for handle in &handles {
-            process::wait_ended(handle.as_fd(), KILLED_PROCESS_WAIT_MS).context(|| format!("wait for processes of cgroup {path}"))?;
+    for _ in 0..MAX_KILL_ROUNDS {
+        let Some(pidfds) = send_sigkill(layout, path)? else { return Ok(()) };
+        for pidfd in &pidfds {
+            process::wait_exit_blocking(pidfd.as_fd(), KILL_TIMEOUT_MS).context(|| format!("wait for processes of cgroup {path}"))?;
         }
     }
-    Err(Error::Failed(format!("processes of cgroup {path} cannot be killed")))
+    Err(Error::Failed(format!("failed to kill all processes in cgroup {path}")))
 }
 
-/// SIGKILL for every process in the cgroup and below. Out: pidfds of the last ones; `None`: there was none.
-pub fn begin_to_kill(layout: &Layout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
+/// Sends SIGKILL to all processes in the cgroup and its descendants. Returns pidfds for the last
+/// ones, or `None` if it was empty.
+///
+/// # Errors
+///
+/// Fails if a process cannot be signaled.
+pub fn send_sigkill(layout: &Layout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
     let mut pids = BTreeSet::new();
     for directory in layout.directories(path) {
         collect_processes(&directory, &mut pids);
@@ -297,20 +357,20 @@ pub fn begin_to_kill(layout: &Layout, path: &str) -> Result<Option<VecDeque<Owne
     if pids.is_empty() {
         return Ok(None);
     }
-    let mut handles = VecDeque::new();
-    for handle in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
-        process::send_signal(handle.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
-        if handles.len() == KILLED_PROCESSES_AWAITED {
-            handles.pop_front();
+    let mut pidfds = VecDeque::new();
+    for pidfd in pids.into_iter().filter_map(|pid| process::pidfd_open(pid).ok()) {
+        process::send_signal(pidfd.as_fd(), libc::SIGKILL).context(|| format!("kill processes of cgroup {path}"))?;
+        if pidfds.len() == MAX_AWAITED_PIDFDS {
+            pidfds.pop_front();
         }
-        handles.push_back(handle);
+        pidfds.push_back(pidfd);
     }
-    Ok(Some(handles))
+    Ok(Some(pidfds))
 }
 
 fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
-    if let Ok(content) = fs::read_to_string(directory.join(PROCESSES)) {
-        // 0 stands for a process of another pid namespace, which cannot be ours.
+    if let Ok(content) = fs::read_to_string(directory.join(CGROUP_PROCS)) {
+        // PID 0 denotes a process outside our PID namespace.
         pids.extend(content.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|pid| *pid > 0));
     }
     for child in children(directory) {
@@ -318,7 +378,11 @@ fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
     }
 }
 
-/// Removes the (empty) cgroup and everything below. Missing ones are fine.
+/// Removes an empty cgroup and its descendants, if they exist.
+///
+/// # Errors
+///
+/// Fails if a cgroup cannot be removed, for example because it has processes.
 pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
     for directory in layout.directories(path) {
         remove_directory(&directory).context(|| format!("remove cgroup {}", directory.display()))?;
@@ -326,16 +390,25 @@ pub fn remove(layout: &Layout, path: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes a cgroup whose processes have ended; kills what has not, which takes a process that had the right to leave its namespace.
+/// Removes an exited container's cgroup, killing any privileged process that escaped the PID
+/// namespace.
+///
+/// # Errors
+///
+/// See [`kill`] and [`remove`].
 pub fn discard(layout: &Layout, path: &str) -> Result<(), Error> {
     discard_for(layout, path, |_| true)
 }
 
-/// The same for one that on v1 was made only for these controllers.
-pub fn discard_for(layout: &Layout, path: &str, made: impl Fn(&str) -> bool) -> Result<(), Error> {
+/// Like [`discard`], for a v1 cgroup that exists only for the controllers that `include` accepts.
+///
+/// # Errors
+///
+/// See [`kill`] and [`remove`].
+pub fn discard_for(layout: &Layout, path: &str, include: impl Fn(&str) -> bool) -> Result<(), Error> {
     let directories = match layout {
         Layout::V1 { controllers } => {
-            controllers.keys().filter(|name| made(name)).filter_map(|name| layout.directory(name, path)).collect()
+            controllers.keys().filter(|name| include(name)).filter_map(|name| layout.directory(name, path)).collect()
         }
         _ => layout.directories(path),
     };
@@ -363,7 +436,7 @@ fn remove_directory(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// Child cgroups, by directory.
+/// Returns the directories of the child cgroups.
 pub fn children(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path()).collect()
@@ -375,13 +448,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_controller_is_named() {
-        // As cgroups it lets nobody make files.
+    fn error_names_the_missing_controller() {
+        // Like cgroupfs, sysfs does not allow creating files.
         let layout = Layout::V2 { root: "/sys".into() };
         let resources = Resources { memory_limit_bytes: Some(1 << 20), ..Resources::default() };
-        let refused = limit(&layout, "/kernel", &resources, false).unwrap_err().to_string();
-        assert!(refused.contains("no memory cgroup controller") && refused.contains("memory.max"), "{refused}");
-        limit(&layout, "/kernel", &Resources::default(), true).unwrap();
+        let error = apply_limits(&layout, "/kernel", &resources, false).unwrap_err().to_string();
+        assert!(error.contains("no memory cgroup controller") && error.contains("memory.max"), "{error}");
+        apply_limits(&layout, "/kernel", &Resources::default(), true).unwrap();
     }
 
     #[test]
@@ -390,10 +463,10 @@ mod tests {
         let rows: [(&str, &[(&str, &str)]); 4] = [
             // A new cgroup.
             ("a *:* rwm\n", &[("devices.deny", "a *:* rwm"), ("devices.allow", "c *:* m"), ("devices.allow", "c 1:3 rwm")]),
-            // Whoever made it was killed half-way.
+            // The creator was killed halfway through.
             ("c *:* m\n", &[("devices.allow", "c 1:3 rwm")]),
             ("c *:* m\nc 1:3 rwm\n", &[]),
-            // Of a version with other rules.
+            // Left by a version with different rules.
             ("c 1:5 rwm\nc *:* m\nc 1:3 rwm\n", &[("devices.deny", "c 1:5 rwm")]),
         ];
         for (list, expected) in rows {

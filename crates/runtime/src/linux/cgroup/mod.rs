@@ -1,7 +1,6 @@
-//! Which cgroup files say what, for v1, hybrid and v2. Pure.
+//! Cgroup layouts (v1, hybrid and v2) and the mapping from resource limits to cgroup files.
 //!
-//! In: the mount table and resolved limits. Out: directories and (file, value) pairs.
-//! Never: touches a file; `hierarchy` does that.
+//! This module is pure. [`hierarchy`] does the I/O.
 
 pub(crate) mod device_filter;
 pub mod hierarchy;
@@ -19,33 +18,34 @@ use crate::{
     mounts::{self, Mount},
 };
 
-/// CPU quotas count per this period, in microseconds (the kernel's and upstream's default).
+/// The CFS quota period, the default of both the kernel and Kubernetes.
 pub const CPU_PERIOD_MICROS: u64 = 100_000;
 
-/// Where the machine keeps its cgroups.
+/// How cgroups are mounted on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Layout {
-    /// One tree.
+    /// The unified hierarchy.
     V2 { root: PathBuf },
-    /// One tree per controller, those without one by their name (`name=systemd`). In the hybrid layout also the v2 tree, which has no
-    /// controllers then: `UNIFIED`.
+    /// Mount points by controller or hierarchy name (`name=systemd`). In the hybrid layout,
+    /// [`UNIFIED`] is the v2 hierarchy, which has no controllers.
     V1 { controllers: BTreeMap<String, PathBuf> },
-    /// Nowhere that this process may change: containers run without limits, and end with their process namespace.
+    /// No writable cgroups. Containers run without limits and are terminated through their PID
+    /// namespace.
     Absent,
 }
 
-/// One limit: below `controller`'s directory (v1) or the directory (v2).
+/// A value to write to a cgroup interface file.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LimitFile {
     pub controller: &'static str,
     pub file: &'static str,
     pub value: String,
-    /// The kernel may lack this file (swap accounting); going without is right then.
+    /// The limit is skipped if the kernel lacks the file, for example without swap accounting.
     pub optional: bool,
 }
 
-/// Reads `/proc/self/mountinfo`. `None`: no usable cgroup mount.
-pub fn layout(mountinfo: &str) -> Option<Layout> {
+/// Parses `/proc/self/mountinfo`. Returns `None` if there is no usable cgroup mount.
+pub fn parse_layout(mountinfo: &str) -> Option<Layout> {
     let mut controllers = BTreeMap::new();
     let mut unified = None;
     for Mount { mount_point, kind, options, .. } in mounts::parse(mountinfo) {
@@ -59,9 +59,10 @@ pub fn layout(mountinfo: &str) -> Option<Layout> {
             _ => {}
         }
     }
-    // Beside v2 there may be a v1 tree for a purpose of its own: VPN programs mount `net_cls`.
+    // A v2 host may also have a special-purpose v1 hierarchy. For example, VPN clients mount
+    // `net_cls`.
     match unified {
-        Some(root) if !controllers.keys().any(|name| is_own(name)) => Some(Layout::V2 { root }),
+        Some(root) if !controllers.keys().any(|name| is_per_container(name)) => Some(Layout::V2 { root }),
         Some(root) => {
             controllers.insert(UNIFIED.to_owned(), root);
             Some(Layout::V1 { controllers })
@@ -71,7 +72,7 @@ pub fn layout(mountinfo: &str) -> Option<Layout> {
     }
 }
 
-/// What `Layout::V1` calls the v2 tree.
+/// The key of the v2 hierarchy in [`Layout::V1`].
 pub const UNIFIED: &str = "unified";
 
 /// Controllers that may appear as options of a v1 cgroup mount.
@@ -93,26 +94,28 @@ pub const V1_CONTROLLERS: &[&str] = &[
     "dmem",
     "debug",
 ];
-/// v1 controllers that count or limit something of a container's own. In all other trees ordinary containers have one cgroup together
-/// (`shared`): where they would be in the machine's, one that mounts the tree could freeze the machine.
-const V1_OWN: &[&str] = &["cpu", "cpuacct", "hugetlb", "memory", "pids"];
-/// v1 controllers that containers see, read-only: the ones that language runtimes look for to learn their limits.
-pub const V1_SEEN: &[&str] = &["cpu", "cpuacct", "cpuset", "memory", "pids"];
-/// v2 controllers that each container has, as they are asked for in `cgroup.subtree_control`.
-pub const V2_USED: &str = "+cpu +memory +pids";
+/// The v1 controllers with per-container accounting or limits. In all other hierarchies,
+/// unprivileged containers share one cgroup (see `shared`). If they stayed in the host's cgroup,
+/// one that mounts the hierarchy could freeze the host.
+const V1_PER_CONTAINER: &[&str] = &["cpu", "cpuacct", "hugetlb", "memory", "pids"];
+/// The v1 controllers mounted read-only in containers, where language runtimes discover their
+/// limits.
+pub const V1_VISIBLE: &[&str] = &["cpu", "cpuacct", "cpuset", "memory", "pids"];
+/// The v2 controllers enabled for every container, in `cgroup.subtree_control` syntax.
+pub const V2_CONTROLLERS: &str = "+cpu +memory +pids";
 
-/// Whether each container has a cgroup of its own for this v1 controller.
-pub fn is_own(controller: &str) -> bool {
-    V1_OWN.contains(&controller)
+/// Returns whether each container gets its own cgroup for this v1 controller.
+pub fn is_per_container(controller: &str) -> bool {
+    V1_PER_CONTAINER.contains(&controller)
 }
 
 impl Layout {
-    /// The directories of the cgroup `path` in the trees that ordinary containers share.
-    pub fn directories_shared(&self, path: &str) -> impl Iterator<Item = PathBuf> {
+    /// Returns the directories of the cgroup `path` in the shared hierarchies.
+    pub fn shared_directories(&self, path: &str) -> impl Iterator<Item = PathBuf> {
         V1_CONTROLLERS.iter().filter(|controller| self.is_shared(controller)).filter_map(|controller| self.directory(controller, path))
     }
 
-    /// Every directory that the cgroup `path` may have.
+    /// Returns the directories of the cgroup `path` in all hierarchies.
     pub fn directories(&self, path: &str) -> Vec<PathBuf> {
         let relative = path.trim_start_matches('/');
         match self {
@@ -127,7 +130,7 @@ impl Layout {
         }
     }
 
-    /// The directory that holds `controller`'s files for `path`.
+    /// Returns the directory that holds `controller`'s files for `path`.
     pub fn directory(&self, controller: &str, path: &str) -> Option<PathBuf> {
         let relative = path.trim_start_matches('/');
         match self {
@@ -137,23 +140,25 @@ impl Layout {
         }
     }
 
-    /// Whether ordinary containers have one cgroup of this controller together. Not where it is mounted with one that they need for
-    /// themselves, nor where there is no such: a container's processes are found by that.
+    /// Returns whether unprivileged containers share one cgroup for this controller.
+    ///
+    /// They do not if it is co-mounted with a per-container controller, or if there is no
+    /// per-container hierarchy in which to find a container's processes.
     pub fn is_shared(&self, controller: &str) -> bool {
         let Layout::V1 { controllers } = self else { return false };
-        let mut owned = controllers.iter().filter(|(name, _)| is_own(name)).map(|(_, root)| root).peekable();
+        let mut owned = controllers.iter().filter(|(name, _)| is_per_container(name)).map(|(_, root)| root).peekable();
         match controllers.get(controller) {
             Some(root) => owned.peek().is_some() && owned.all(|other| other != root),
             None => false,
         }
     }
 
-    /// Whether there is anything that ordinary containers share.
+    /// Returns whether any hierarchy is shared.
     pub fn has_shared(&self) -> bool {
         matches!(self, Layout::V1 { controllers } if controllers.keys().any(|controller| self.is_shared(controller)))
     }
 
-    /// Mount root of the v2 tree, also where it stands beside v1.
+    /// Returns the mount point of the v2 hierarchy, including in the hybrid layout.
     pub fn unified_root(&self) -> Option<&Path> {
         match self {
             Layout::V2 { root } => Some(root),
@@ -162,12 +167,14 @@ impl Layout {
         }
     }
 
-    /// Does v1 restrict the devices of containers? On v2 it is known of each container (`records::Running`).
+    /// Returns whether the v1 devices controller is available. On v2, `records::Running` tracks
+    /// this per container.
     pub fn restricts_devices(&self) -> bool {
         matches!(self, Layout::V1 { controllers } if controllers.contains_key("devices"))
     }
 
-    /// The files that impose `resources`, in the order they must be written. `leaf`: a container, not a Pod.
+    /// Returns the writes that enforce `resources`, in order. `leaf` is true for a container and
+    /// false for a Pod.
     pub fn limit_files(&self, resources: &Resources, leaf: bool) -> Vec<LimitFile> {
         let mut files = Vec::new();
         if *self == Layout::Absent {
@@ -177,7 +184,7 @@ impl Layout {
         let v2 = matches!(self, Layout::V2 { .. });
         if let Some(shares) = resources.cpu_shares {
             if v2 {
-                put("cpu", "cpu.weight", weight(shares).to_string(), false);
+                put("cpu", "cpu.weight", shares_to_weight(shares).to_string(), false);
             } else {
                 put("cpu", "cpu.shares", shares.max(2).to_string(), false);
             }
@@ -200,7 +207,7 @@ impl Layout {
             }
         }
         if v2 && leaf {
-            // As the kubelet does since 1.28: one process out of memory ends the container, not a random part of it.
+            // Like the kubelet since 1.28, make an OOM kill terminate the whole container.
             put("memory", "memory.oom.group", "1".into(), true);
         }
         if let Some(limit) = resources.pids_limit.filter(|limit| *limit > 0) {
@@ -209,7 +216,7 @@ impl Layout {
         files
     }
 
-    /// The file that counts kills for lack of memory, and the key in it.
+    /// Returns the file that holds the `oom_kill` counter.
     pub fn oom_file(&self, path: &str) -> Option<PathBuf> {
         let file = match self {
             Layout::V2 { .. } => "memory.events",
@@ -219,8 +226,8 @@ impl Layout {
     }
 }
 
-/// Where a process is, by v1 controller: its `/proc/PID/cgroup`.
-pub fn memberships(content: &str) -> BTreeMap<String, String> {
+/// Parses `/proc/PID/cgroup` into cgroup paths by v1 controller.
+pub fn parse_memberships(content: &str) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for line in content.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -231,23 +238,24 @@ pub fn memberships(content: &str) -> BTreeMap<String, String> {
     all
 }
 
-/// Below a cgroup that was given to this program: where its own processes are.
-pub const V2_ASIDE: &str = "piecework-server";
+/// The leaf under a delegated cgroup that holds the server's own processes.
+pub const V2_SERVER_LEAF: &str = "piecework-server";
 
-/// The cgroup that this program was started in, by its `/proc/PID/cgroup`.
-pub fn own_v2(content: &str) -> &str {
+/// Returns the v2 cgroup that this process was started in, given its `/proc/PID/cgroup`.
+pub fn original_v2_path(content: &str) -> &str {
     let path = content.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/");
-    path.strip_suffix(V2_ASIDE).map_or(path, |above| above.trim_end_matches('/'))
+    path.strip_suffix(V2_SERVER_LEAF).map_or(path, |parent| parent.trim_end_matches('/'))
 }
 
-/// Where in the v2 cgroup `own`, or below it, a process is, by its `/proc/PID/cgroup`.
-pub fn place_in<'a>(content: &'a str, own: &str) -> Option<&'a str> {
+/// Returns the v2 path in `/proc/PID/cgroup` starting at `ancestor`, or `None` if the process is
+/// outside that cgroup.
+pub fn v2_path_within<'a>(content: &'a str, ancestor: &str) -> Option<&'a str> {
     let path = content.lines().find_map(|line| line.strip_prefix("0::"))?;
-    path.find(own).map(|start| &path[start..])
+    path.find(ancestor).map(|start| &path[start..])
 }
 
-/// The `oom_kill` count of either version's file.
-pub fn oom_kills(content: &str) -> u64 {
+/// Parses the `oom_kill` counter from `memory.events` or `memory.oom_control`.
+pub fn parse_oom_kills(content: &str) -> u64 {
     content
         .lines()
         .filter_map(|line| line.split_once(' '))
@@ -256,8 +264,8 @@ pub fn oom_kills(content: &str) -> u64 {
         .unwrap_or(0)
 }
 
-/// v1 shares (2..262144) on v2's scale (1..10000), by the mapping of the OCI runtimes (KEP-2254).
-fn weight(shares: u64) -> u64 {
+/// Converts v1 shares (2 to 262144) to a v2 weight (1 to 10000) as OCI runtimes do (KEP-2254).
+fn shares_to_weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9_999 / 262_142
 }
 
@@ -277,7 +285,7 @@ mod tests {
 
     #[test]
     fn layouts() {
-        let hybrid = layout(HYBRID).unwrap();
+        let hybrid = parse_layout(HYBRID).unwrap();
         assert_eq!(
             hybrid.directories("/piecework/r/p"),
             ["cpu,cpuacct", "memory", "pids", "systemd", "unified"]
@@ -285,21 +293,21 @@ mod tests {
         );
         assert_eq!(hybrid.unified_root(), Some(Path::new("/sys/fs/cgroup/unified")));
         assert_eq!(hybrid.oom_file("/a"), Some("/sys/fs/cgroup/memory/a/memory.oom_control".into()));
-        let v2 = layout(V2).unwrap();
+        let v2 = parse_layout(V2).unwrap();
         assert_eq!(v2, Layout::V2 { root: "/sys/fs/cgroup".into() });
         let with_classes = format!("{V2}\n31 30 0:27 / /sys/fs/cgroup/net_cls rw - cgroup cgroup rw,net_cls");
-        assert_eq!(layout(&with_classes).unwrap(), v2, "limits are where the controllers are");
-        assert_eq!(layout("1 2 0:3 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd"), None);
+        assert_eq!(parse_layout(&with_classes).unwrap(), v2, "a net_cls mount should not make the layout hybrid");
+        assert_eq!(parse_layout("1 2 0:3 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd"), None);
         assert_eq!(v2.oom_file("/a"), Some("/sys/fs/cgroup/a/memory.events".into()));
         assert!(!hybrid.restricts_devices() && !v2.restricts_devices());
-        let with_devices = layout("1 2 0:3 / /sys/fs/cgroup/devices rw - cgroup cgroup rw,devices").unwrap();
+        let with_devices = parse_layout("1 2 0:3 / /sys/fs/cgroup/devices rw - cgroup cgroup rw,devices").unwrap();
         assert!(with_devices.restricts_devices());
-        assert_eq!(layout("1 2 0:3 / / rw - ext4 /dev/vda rw"), None);
+        assert_eq!(parse_layout("1 2 0:3 / / rw - ext4 /dev/vda rw"), None);
         assert!(Layout::Absent.directories("/a").is_empty() && Layout::Absent.oom_file("/a").is_none());
     }
 
     #[test]
-    fn what_containers_have_together() {
+    fn detects_shared_hierarchies() {
         for (mounts, expected) in [
             ("cpu,cpuacct cpuset devices memory", "cpuset devices"),
             ("cpuset,cpu devices", "devices"),
@@ -307,18 +315,18 @@ mod tests {
             ("memory freezer net_cls,net_prio blkio perf_event", "freezer net_cls blkio perf_event net_prio"),
         ] {
             let mount = |controllers: &str| format!("1 2 0:3 / /c/{controllers} rw - cgroup cgroup rw,{controllers}\n");
-            let found = layout(&mounts.split(' ').map(mount).collect::<String>()).unwrap();
+            let found = parse_layout(&mounts.split(' ').map(mount).collect::<String>()).unwrap();
             let shared: Vec<&str> = V1_CONTROLLERS.iter().copied().filter(|name| found.is_shared(name)).collect();
             assert_eq!(shared.join(" "), expected, "{mounts}");
         }
-        assert!(!layout(V2).unwrap().is_shared("cpuset") && !Layout::Absent.is_shared("devices"));
-        let hybrid = layout(HYBRID).unwrap();
+        assert!(!parse_layout(V2).unwrap().is_shared("cpuset") && !Layout::Absent.is_shared("devices"));
+        let hybrid = parse_layout(HYBRID).unwrap();
         assert!(["name=systemd", UNIFIED].iter().all(|name| hybrid.is_shared(name)) && !hybrid.is_shared("memory"));
-        assert!(hybrid.has_shared() && !layout(V2).unwrap().has_shared());
+        assert!(hybrid.has_shared() && !parse_layout(V2).unwrap().has_shared());
     }
 
     #[test]
-    fn which_files_carry_the_limits() {
+    fn maps_limits_to_files() {
         let all = Resources {
             cpu_shares: Some(512),
             cpu_quota_micros: Some(50_000),
@@ -327,7 +335,7 @@ mod tests {
             oom_score_adj: Some(5),
         };
         let none = Resources::default();
-        let senseless = Resources { cpu_quota_micros: Some(-1), memory_limit_bytes: Some(0), pids_limit: Some(0), ..none.clone() };
+        let invalid = Resources { cpu_quota_micros: Some(-1), memory_limit_bytes: Some(0), pids_limit: Some(0), ..none.clone() };
         let rows: &[(&str, &Resources, bool, &str)] = &[
             (
                 HYBRID,
@@ -339,25 +347,25 @@ mod tests {
             (V2, &all, true, "cpu.weight=20 cpu.max=50000 100000 memory.max=1048576 memory.swap.max=0? memory.oom.group=1? pids.max=7"),
             (V2, &none, true, "memory.oom.group=1?"),
             (HYBRID, &none, true, ""),
-            (HYBRID, &senseless, false, ""),
+            (HYBRID, &invalid, false, ""),
         ];
         for (mounts, resources, leaf, expected) in rows {
             assert!(Layout::Absent.limit_files(resources, *leaf).is_empty());
-            let files = layout(mounts).unwrap().limit_files(resources, *leaf);
+            let files = parse_layout(mounts).unwrap().limit_files(resources, *leaf);
             let text: Vec<String> = files.iter().map(|f| format!("{}={}{}", f.file, f.value, if f.optional { "?" } else { "" })).collect();
             assert_eq!(text.join(" "), *expected);
         }
     }
 
     #[test]
-    fn where_a_process_is() {
-        let all = memberships("3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n");
+    fn parses_v1_memberships() {
+        let all = parse_memberships("3:memory:/a/b:c\n2:cpu,cpuacct:/\n1:name=systemd:/init.scope\n0::/unified\nnonsense\n");
         let text: Vec<String> = all.iter().map(|(name, path)| format!("{name} {path}")).collect();
         assert_eq!(text, ["cpu /", "cpuacct /", "memory /a/b:c", "name=systemd /init.scope"]);
     }
 
     #[test]
-    fn where_a_service_was_started() {
+    fn finds_original_v2_path() {
         for (content, expected) in [
             (
                 "0::/user.slice/user-1000.slice/user@1000.service/app.slice/piecework.service\n",
@@ -367,31 +375,31 @@ mod tests {
             ("0::/\n", "/"),
             ("", "/"),
         ] {
-            assert_eq!(own_v2(content), expected, "{content}");
+            assert_eq!(original_v2_path(content), expected, "{content}");
         }
     }
 
     #[test]
-    fn where_a_container_has_gone() {
+    fn finds_nested_container_cgroup() {
         for (content, expected) in [
             ("0::/piecework/r/p/c\n", Some("/piecework/r/p/c")),
-            // As Docker and systemd do it in there.
+            // Nested Docker and systemd move into child cgroups.
             ("0::/piecework/r/p/c/init\n", Some("/piecework/r/p/c/init")),
             ("1:net_cls:/\n0::/user.slice/user@1000.service/piecework/r/p/c/init.scope\n", Some("/piecework/r/p/c/init.scope")),
             ("0::/system.slice/other.service\n", None),
             ("", None),
         ] {
-            assert_eq!(place_in(content, "/piecework/r/p/c"), expected, "{content}");
+            assert_eq!(v2_path_within(content, "/piecework/r/p/c"), expected, "{content}");
         }
     }
 
     #[test]
     fn weights_and_kill_counts() {
         for (shares, expected) in [(0, 1), (2, 1), (1024, 39), (262_144, 10_000), (u64::MAX, 10_000)] {
-            assert_eq!(weight(shares), expected, "{shares}");
+            assert_eq!(shares_to_weight(shares), expected, "{shares}");
         }
         for (content, expected) in [("oom_kill_disable 0\nunder_oom 0\noom_kill 3\n", 3), ("low 0\noom 1\noom_kill 1\n", 1), ("", 0)] {
-            assert_eq!(oom_kills(content), expected);
+            assert_eq!(parse_oom_kills(content), expected);
         }
     }
 }

@@ -1,21 +1,28 @@
-//! One cgroup for all ordinary containers of a runtime, for the v1 trees in which theirs would not differ: making one for each, and
-//! writing the same rules for devices to it, cost more than a short container's own work.
+//! One cgroup shared by all unprivileged containers in the v1 hierarchies that have no
+//! per-container settings.
 //!
-//! In: the layout, a container's rights. Out: the cgroup that it enters there instead of its own.
-//! Never: for a container that could change it, and with it what all the others may do.
+//! Creating these cgroups and writing identical device rules for each container costs more than
+//! running a short container. Containers that could modify the shared cgroup get their own.
 
 use std::sync::{Mutex, PoisonError};
 
 use super::{Layout, hierarchy};
 use crate::{Error, Security, linux::state::directories::Directories};
 
-/// Whether it is ready.
+/// Tracks whether the shared cgroup is initialized.
 #[derive(Default)]
 pub struct SharedCgroup(Mutex<bool>);
 
 impl SharedCgroup {
-    /// Its path; `None`: the container has its own in every tree. `shares_processes`: with others of its Pod, who may have more rights and
-    /// come to whatever it can reach. Blocks.
+    /// Returns the shared cgroup's path, creating it if needed, or `None` if the container needs
+    /// its own. Blocking.
+    ///
+    /// A container that `shares_processes` is excluded because a more privileged sibling could
+    /// reach the cgroup through it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup cannot be set up.
     pub fn path(
         &self,
         directories: &Directories,
@@ -28,22 +35,22 @@ impl SharedCgroup {
         }
         let path = directories.cgroup_shared();
         let mut ready = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        // Empty as it is on an idle machine, anybody may have tidied it away.
-        let is_there = || layout.directories_shared(&path).all(|directory| directory.exists());
-        if !*ready || !is_there() {
-            // An earlier process may have left it, with containers in it.
+        // The cgroup is empty on an idle host, so a cleanup tool may have removed it.
+        let exists = || layout.shared_directories(&path).all(|directory| directory.exists());
+        if !*ready || !exists() {
+            // It may already exist from a previous run and have containers in it.
             hierarchy::create_for(layout, &path, |controller| layout.is_shared(controller))?;
             if layout.is_shared("devices") {
                 hierarchy::restrict_devices(layout, &path)?;
             }
-            hierarchy::end_quietly(layout, &path);
+            hierarchy::disable_release_agent(layout, &path);
             *ready = true;
         }
         Ok(Some(path))
     }
 
-    /// It is about to go (`recovery::close_empty`).
-    pub fn forget(&self) {
+    /// Marks the cgroup as uninitialized before `recovery::close_empty` removes it.
+    pub fn reset(&self) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = false;
     }
 }

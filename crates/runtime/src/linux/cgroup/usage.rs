@@ -1,6 +1,6 @@
-//! What sandboxes use at this moment, as their cgroups count it.
+//! Reads the memory usage and process count of sandboxes from their cgroups.
 //!
-//! In: cgroup files. Out: bytes of memory and numbers of processes. Never: an error for a cgroup that has just gone (it uses nothing).
+//! A cgroup that disappears during a read yields `None` rather than an error.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -11,57 +11,61 @@ use crate::{
     linux::{Shared, containers},
 };
 
-/// `None`: there is no such sandbox, or its cgroup does not count.
-pub(in crate::linux) fn of_sandbox(shared: &Shared, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
+/// Returns a sandbox's usage, or `None` if it does not exist or has no memory accounting.
+pub(in crate::linux) fn read_sandbox(shared: &Shared, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
-    let Some(whole) = of_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else { return Ok(None) };
-    let mut each = BTreeMap::new();
-    for id in containers::names(&directories.containers(sandbox)?)? {
-        if let Some(bytes) = memory(&shared.layout, &directories.cgroup_container(sandbox, &id))?
-            && let Ok(place) = shared.place(&id)
+    let Some(total) = read_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else { return Ok(None) };
+    let mut per_container = BTreeMap::new();
+    for id in containers::list_names(&directories.containers(sandbox)?)? {
+        if let Some(bytes) = working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
+            && let Ok(container) = shared.find_container(&id)
         {
-            // Of several runs of one container one runs.
-            *each.entry(place.intent.spec.name).or_default() += bytes;
+            // At most one attempt of a container is running.
+            *per_container.entry(container.intent.spec.name).or_default() += bytes;
         }
     }
-    // Read one after the other, and the kernel counts in steps.
-    let memory_bytes = whole.memory_bytes.max(each.values().sum());
-    Ok(Some(SandboxUsage { memory_bytes, containers: each, ..whole }))
+    // The sum can exceed the total because the reads are not atomic and the kernel batches charges.
+    let memory_bytes = total.memory_bytes.max(per_container.values().sum());
+    Ok(Some(SandboxUsage { memory_bytes, containers: per_container, ..total }))
 }
 
-/// The same of a Pod's cgroup, without its containers. `None`: it is not there, or does not count.
-pub fn of_cgroup(layout: &Layout, path: &str) -> Result<Option<SandboxUsage>, Error> {
-    let Some(memory_bytes) = memory(layout, path)? else { return Ok(None) };
+/// Returns a Pod cgroup's total usage, or `None` if it does not exist or has no memory accounting.
+///
+/// # Errors
+///
+/// Fails if a cgroup file cannot be read.
+pub fn read_cgroup(layout: &Layout, path: &str) -> Result<Option<SandboxUsage>, Error> {
+    let Some(memory_bytes) = working_set(layout, path)? else { return Ok(None) };
     let processes = match layout.directory("pids", path) {
-        Some(directory) => number(&directory.join("pids.current"))?.unwrap_or(0),
+        Some(directory) => read_number(&directory.join("pids.current"))?.unwrap_or(0),
         None => 0,
     };
     Ok(Some(SandboxUsage { processes, memory_bytes, containers: BTreeMap::new() }))
 }
 
-/// The working set: what is charged, without pages of files that nobody has used for long.
-fn memory(layout: &Layout, path: &str) -> Result<Option<i64>, Error> {
+/// Returns the charged memory minus inactive file pages, in bytes.
+fn working_set(layout: &Layout, path: &str) -> Result<Option<i64>, Error> {
     let Some(directory) = layout.directory("memory", path) else { return Ok(None) };
     let (total, inactive) = match layout {
         Layout::V2 { .. } => ("memory.current", "inactive_file"),
         Layout::V1 { .. } | Layout::Absent => ("memory.usage_in_bytes", "total_inactive_file"),
     };
-    let Some(used) = number(&directory.join(total))? else { return Ok(None) };
-    let statistics = text(&directory.join("memory.stat"))?.unwrap_or_default();
-    Ok(Some(used.saturating_sub(field(&statistics, inactive)).max(0)))
+    let Some(used) = read_number(&directory.join(total))? else { return Ok(None) };
+    let statistics = read_optional(&directory.join("memory.stat"))?.unwrap_or_default();
+    Ok(Some(used.saturating_sub(stat_field(&statistics, inactive)).max(0)))
 }
 
-fn field(statistics: &str, name: &str) -> i64 {
+fn stat_field(statistics: &str, name: &str) -> i64 {
     let line = statistics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|number| number.trim().parse().ok()).unwrap_or(0)
 }
 
-fn number(path: &Path) -> Result<Option<i64>, Error> {
-    Ok(text(path)?.and_then(|text| text.trim().parse().ok()))
+fn read_number(path: &Path) -> Result<Option<i64>, Error> {
+    Ok(read_optional(path)?.and_then(|text| text.trim().parse().ok()))
 }
 
-/// None: the cgroup is gone, also while it is read.
-fn text(path: &Path) -> Result<Option<String>, Error> {
+/// Returns `None` if the cgroup is removed before or during the read.
+fn read_optional(path: &Path) -> Result<Option<String>, Error> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => Ok(None),
@@ -71,13 +75,13 @@ fn text(path: &Path) -> Result<Option<String>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::field;
+    use super::stat_field;
 
     #[test]
-    fn fields_of_statistics() {
+    fn parses_memory_stat_fields() {
         let statistics = "inactive_file 7\ntotal_inactive_file 4096\ntotal_active_file 1\n";
         assert_eq!(
-            (field(statistics, "total_inactive_file"), field(statistics, "inactive_file"), field(statistics, "absent")),
+            (stat_field(statistics, "total_inactive_file"), stat_field(statistics, "inactive_file"), stat_field(statistics, "absent")),
             (4096, 7, 0)
         );
     }

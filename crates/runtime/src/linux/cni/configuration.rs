@@ -1,6 +1,8 @@
-//! Network configurations as administrators write them for CNI: a list of plugins (`.conflist`), or a single one (`.conf`, `.json`).
+//! Loads CNI network configurations: plugin lists (`.conflist`) or single plugins (`.conf`,
+//! `.json`).
 //!
-//! In: a directory. Out: its first configuration, by name. Never: a fallback to the next one when the first is broken: nobody would notice.
+//! The first file by name is used. If it is invalid, loading fails, because a fallback would hide
+//! the mistake.
 
 use std::{fs, path::Path};
 
@@ -9,24 +11,28 @@ use serde_json::{Value, json};
 
 use crate::{Error, error::Context as _};
 
-/// What all plugins of one network are told.
+/// A CNI network configuration list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Configuration {
     #[serde(default = "first_version")]
     pub cni_version: String,
     pub name: String,
-    /// In the order in which they are called.
+    /// Plugin configurations in invocation order.
     pub plugins: Vec<Value>,
 }
 
-/// A configuration that names no version has the first one.
+/// The default `cniVersion`.
 fn first_version() -> String {
     "0.1.0".into()
 }
 
-/// The configuration that holds for new Pods.
-pub fn first(directory: &Path) -> Result<Configuration, Error> {
+/// Loads the first configuration in `directory`, by file name.
+///
+/// # Errors
+///
+/// Fails if there is none, or if it is unreadable or invalid.
+pub fn load_first(directory: &Path) -> Result<Configuration, Error> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).context(|| format!("read the CNI configurations in {}", directory.display()))? {
         files.push(entry.context(|| format!("read {}", directory.display()))?.path());
@@ -39,7 +45,7 @@ pub fn first(directory: &Path) -> Result<Configuration, Error> {
         return Err(Error::Failed(format!("no CNI configuration in {}", directory.display())));
     };
     let text = fs::read(file).context(|| format!("read {}", file.display()))?;
-    parse(&text).map_err(|why| Error::Failed(format!("{} is no CNI configuration: {why}", file.display())))
+    parse(&text).map_err(|reason| Error::Failed(format!("invalid CNI configuration {}: {reason}", file.display())))
 }
 
 fn parse(text: &[u8]) -> Result<Configuration, String> {
@@ -54,7 +60,7 @@ fn parse(text: &[u8]) -> Result<Configuration, String> {
     let configuration: Configuration = serde_json::from_value(document).map_err(|error| error.to_string())?;
     match configuration.plugins.iter().find(|plugin| !plugin["type"].is_string()) {
         Some(plugin) => Err(format!("a plugin without a type: {plugin}")),
-        None if configuration.plugins.is_empty() => Err("it has no plugins".into()),
+        None if configuration.plugins.is_empty() => Err("no plugins are listed".into()),
         None => Ok(configuration),
     }
 }
@@ -70,26 +76,26 @@ mod tests {
         assert_eq!((single.cni_version.as_str(), single.name.as_str(), single.plugins[0]["type"].as_str()), ("0.4.0", "n", Some("bridge")));
         let list = parse(br#"{"name": "n", "disableCheck": true, "plugins": [{"type": "ptp"}, {"type": "portmap"}]}"#).unwrap();
         assert_eq!((list.cni_version.as_str(), list.plugins.len()), ("0.1.0", 2));
-        for (text, why) in [
+        for (text, reason) in [
             ("{", "EOF"),
             ("{}", "expected a string"),
             (r#"{"name": "n"}"#, "without a type"),
             (r#"{"name": "n", "plugins": []}"#, "no plugins"),
             (r#"{"plugins": [{"type": "ptp"}]}"#, "missing field `name`"),
         ] {
-            assert!(parse(text.as_bytes()).unwrap_err().contains(why), "{text}: {:?}", parse(text.as_bytes()));
+            assert!(parse(text.as_bytes()).unwrap_err().contains(reason), "{text}: {:?}", parse(text.as_bytes()));
         }
     }
 
     #[test]
-    fn the_first_by_name() {
+    fn loads_first_file_by_name() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(first(directory.path()).unwrap_err().to_string().contains("no CNI configuration in"));
+        assert!(load_first(directory.path()).unwrap_err().to_string().contains("no CNI configuration in"));
         for (name, network) in [("20-b.conflist", "b"), ("10-a.conf", "a"), ("00-readme.txt", "no")] {
             fs::write(directory.path().join(name), json!({"name": network, "type": "ptp"}).to_string()).unwrap();
         }
-        assert_eq!(first(directory.path()).unwrap().name, "a");
+        assert_eq!(load_first(directory.path()).unwrap().name, "a");
         fs::write(directory.path().join("05-broken.conf"), "{").unwrap();
-        assert!(first(directory.path()).unwrap_err().to_string().contains("05-broken.conf"));
+        assert!(load_first(directory.path()).unwrap_err().to_string().contains("05-broken.conf"));
     }
 }

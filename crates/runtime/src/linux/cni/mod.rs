@@ -1,8 +1,7 @@
-//! Pods in a network that CNI plugins make (Container Network Interface 0.3 to 1.0), instead of the machine's own bridge.
+//! Pod networking through CNI plugins (spec 0.3 to 1.0), as an alternative to the built-in bridge.
 //!
-//! In: an administrator's configurations and plugins, a network namespace. Out: the address that the plugins gave.
-//! Never: forgets what it asked for: plugins keep addresses on disk, so the configuration is there, durable, before the first of them runs,
-//! and until the last has taken back what it gave.
+//! Plugins persist their address allocations. To avoid leaks, each attachment is durably recorded
+//! before the first `ADD` and kept until the last `DEL` succeeds.
 
 mod configuration;
 mod plugin;
@@ -21,31 +20,31 @@ use self::{
     plugin::{Command, Invocation},
 };
 use super::{
-    containers::names,
+    containers::list_names,
     state::{directories::Directories, records},
 };
 use crate::{Error, SandboxSpec, error::Context as _};
 
-/// Where an administrator has put configurations and plugins.
+/// The locations of CNI configurations and plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
-    /// The first configuration in it, by name, holds for new Pods.
+pub struct CniPaths {
+    /// The configuration directory. New Pods use its first file by name.
     pub configurations: PathBuf,
-    /// Searched in this order.
+    /// Plugin directories in search order.
     pub plugins: Vec<PathBuf>,
 }
 
-/// What the plugins were told of one Pod.
+/// The persistent record of a Pod's network attachment.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Attachment {
     configuration: Configuration,
     plugins: Vec<PathBuf>,
     pod: Pod,
-    /// What the last plugin said, once all have succeeded.
+    /// The last plugin's result, set once all plugins have succeeded.
     result: Option<Value>,
 }
 
-/// How plugins know a Pod.
+/// The Pod identity passed to plugins.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Pod {
     id: String,
@@ -53,35 +52,45 @@ struct Pod {
     name: String,
 }
 
-/// Has the plugins set up the network namespace behind `network`, a file. Blocks.
-pub fn add(places: &Places, directories: &Directories, spec: &SandboxSpec, network: &Path) -> Result<Ipv4Addr, Error> {
-    let configuration = configuration::first(&places.configurations)?;
+/// Runs `ADD` for the network namespace at `network` and returns the Pod IP. Blocking.
+///
+/// # Errors
+///
+/// Fails if the configuration is invalid, the record cannot be written, a plugin fails or no IPv4
+/// address is assigned.
+pub fn add(paths: &CniPaths, directories: &Directories, spec: &SandboxSpec, network: &Path) -> Result<Ipv4Addr, Error> {
+    let configuration = configuration::load_first(&paths.configurations)?;
     let pod = Pod { id: spec.id.clone(), namespace: spec.namespace.clone(), name: spec.name.clone() };
-    let mut attachment = Attachment { configuration, plugins: places.plugins.clone(), pod, result: None };
+    let mut attachment = Attachment { configuration, plugins: paths.plugins.clone(), pod, result: None };
     let record = directories.cni(&spec.id);
     let write = |attachment: &Attachment| records::write(&record, attachment, true).context(|| format!("write {}", record.display()));
-    fs::create_dir_all(directories.all_cni()).context(|| "make a directory for what CNI plugins are told".into())?;
+    fs::create_dir_all(directories.cni_records()).context(|| "create the CNI state directory".into())?;
     write(&attachment)?;
     let mut result = None;
     for plugin in &attachment.configuration.plugins {
         result = attachment.invocation(network).run(Command::Add, plugin, result.as_ref())?;
     }
     let address = result.as_ref().and_then(plugin::address).ok_or_else(|| {
-        Error::Failed(format!("the CNI plugins of network {:?} gave the Pod no IPv4 address", attachment.configuration.name))
+        Error::Failed(format!("the CNI plugins of network {:?} assigned no IPv4 address", attachment.configuration.name))
     })?;
     attachment.result = result;
     write(&attachment)?;
     Ok(address)
 }
 
-/// Gives back what the plugins gave this sandbox, if any did. Idempotent, as plugins have to be. Blocks.
+/// Runs `DEL` for the sandbox if it has an attachment. Idempotent and blocking.
+///
+/// # Errors
+///
+/// Fails if a plugin fails or the record cannot be read or deleted.
 pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(), Error> {
     let record = directories.cni(id);
     let attachment: Option<Attachment> = records::read(&record).context(|| format!("read {}", record.display()))?;
     let Some(attachment) = attachment else { return Ok(()) };
     let invocation = attachment.invocation(network);
     for plugin in attachment.configuration.plugins.iter().rev() {
-        // One that was never there has given nothing. To wait for it would keep the Pod also after its name was put right.
+        // A missing plugin allocated nothing. Failing here would block the Pod's removal even after
+        // the configuration is fixed.
         if attachment.result.is_none() && invocation.find(plugin).is_err() {
             continue;
         }
@@ -93,12 +102,16 @@ pub fn delete(directories: &Directories, id: &str, network: &Path) -> Result<(),
     }
 }
 
-/// Gives back what sandboxes had that are gone, as after a reboot.
-pub fn recover(directories: &Directories, kept: impl Fn(&str) -> bool) -> Result<(), Error> {
-    for file in names(&directories.all_cni())? {
-        let Some(id) = file.strip_suffix(".json").filter(|id| !kept(id)) else { continue };
+/// Deletes the attachments of sandboxes that no longer exist, for example after a reboot.
+///
+/// # Errors
+///
+/// Fails if the records cannot be listed. Plugin failures are only logged.
+pub fn recover(directories: &Directories, is_live: impl Fn(&str) -> bool) -> Result<(), Error> {
+    for file in list_names(&directories.cni_records())? {
+        let Some(id) = file.strip_suffix(".json").filter(|id| !is_live(id)) else { continue };
         if let Err(error) = delete(directories, id, Path::new("")) {
-            tracing::warn!(sandbox = id, %error, "what CNI plugins gave a Pod is not given back until the next start");
+            tracing::warn!(sandbox = id, %error, "failed to release the Pod's CNI resources; will retry at the next start");
         }
     }
     Ok(())

@@ -1,7 +1,6 @@
-//! One call of one CNI plugin: a program that reads its configuration from standard input and answers on standard output.
+//! Invokes a CNI plugin, which reads its configuration from stdin and writes its result to stdout.
 //!
-//! In: configuration, Pod, what the plugin before said. Out: what this one says. Never: waits for ever; an error without the plugin's own
-//! words.
+//! Invocations have a timeout, and errors include the plugin's own message.
 
 use std::{
     io::Write,
@@ -22,9 +21,9 @@ use serde_json::Value;
 use super::{Pod, configuration::Configuration};
 use crate::{Error, error::Context as _, linux::network::search_path};
 
-/// The interface that a Pod sees.
+/// The interface name inside the Pod.
 const INTERFACE: &str = "eth0";
-/// How long a plugin may take, with all that it starts; then they are killed.
+/// The plugin's process group is killed after this time.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,23 +32,28 @@ pub enum Command {
     Delete,
 }
 
-/// What every call for one Pod has in common.
+/// Parameters shared by all plugin calls for one Pod.
 pub struct Invocation<'a> {
     pub configuration: &'a Configuration,
     pub plugins: &'a [PathBuf],
     pub pod: &'a Pod,
-    /// Pins the network namespace; may be gone when it is given back.
+    /// The network namespace path. It may no longer exist at `DEL`.
     pub network: &'a Path,
 }
 
 impl Invocation<'_> {
-    /// `before`: what the plugin before said, or all of them together when the Pod leaves.
-    pub fn run(&self, command: Command, plugin: &Value, before: Option<&Value>) -> Result<Option<Value>, Error> {
+    /// Runs a plugin. `previous_result` is the preceding plugin's result for `ADD` and the final
+    /// result for `DEL`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the plugin is missing, times out or exits unsuccessfully.
+    pub fn run(&self, command: Command, plugin: &Value, previous_result: Option<&Value>) -> Result<Option<Value>, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
         let program = self.find(plugin)?;
         let step = || format!("run the CNI plugin {}", program.display());
         let pod = self.pod;
-        let told = self.told(plugin, before).to_string();
+        let config = self.build_config(plugin, previous_result).to_string();
         let mut child = process::Command::new(&program)
             .env("PATH", search_path())
             .env("CNI_COMMAND", if command == Command::Add { "ADD" } else { "DEL" })
@@ -71,17 +75,17 @@ impl Invocation<'_> {
             .spawn()
             .context(step)?;
         let (group, input) = (Pid::from_raw(child.id() as i32), child.stdin.take());
-        let (done, waited) = mpsc::channel::<()>();
+        let (done, done_receiver) = mpsc::channel::<()>();
         let output = std::thread::scope(|scope| {
-            // One that does not read has ended, and says why.
-            let tell = move || input.map(|mut input| input.write_all(told.as_bytes()));
-            // With all that it has started, which may hold its output open.
-            let end = move || killpg(group, Signal::SIGKILL);
-            let watch = move || (waited.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout)).then(end);
+            // A write error means that the plugin has exited, and its output explains why.
+            let write_stdin = move || input.map(|mut input| input.write_all(config.as_bytes()));
+            // Kill the whole group, since children may hold the output pipes open.
+            let kill = move || killpg(group, Signal::SIGKILL);
+            let watchdog = move || (done_receiver.recv_timeout(PLUGIN_TIMEOUT) == Err(RecvTimeoutError::Timeout)).then(kill);
             let thread = std::thread::Builder::new;
-            let started = thread().spawn_scoped(scope, watch).and_then(|_| thread().spawn_scoped(scope, tell));
+            let started = thread().spawn_scoped(scope, watchdog).and_then(|_| thread().spawn_scoped(scope, write_stdin));
             if started.is_err() {
-                let _ = end();
+                let _ = kill();
             }
             let output = child.wait_with_output();
             drop(done);
@@ -92,34 +96,38 @@ impl Invocation<'_> {
             return Ok(serde_json::from_slice(&output.stdout).ok());
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        let said = serde_json::from_slice::<Value>(&output.stdout).ok().and_then(|error| error["msg"].as_str().map(str::to_owned));
-        let why = said.or_else(|| Some(text(&output.stderr)).filter(|text| !text.is_empty())).unwrap_or_else(|| output.status.to_string());
-        Err(Error::Failed(format!("plugin type=\"{name}\" name=\"{}\" failed: {why}", self.configuration.name)))
+        let message = serde_json::from_slice::<Value>(&output.stdout).ok().and_then(|error| error["msg"].as_str().map(str::to_owned));
+        let reason = message.or_else(|| Some(text(&output.stderr)).filter(|text| !text.is_empty())).unwrap_or_else(|| output.status.to_string());
+        Err(Error::Failed(format!("plugin type=\"{name}\" name=\"{}\" failed: {reason}", self.configuration.name)))
     }
 
-    /// Its program.
+    /// Returns the path of the plugin's binary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is in none of the plugin directories.
     pub fn find(&self, plugin: &Value) -> Result<PathBuf, Error> {
         let name = plugin["type"].as_str().unwrap_or_default();
-        let plain = !name.is_empty() && !name.contains('/');
-        let mut places = self.plugins.iter().map(|directory| directory.join(name));
-        places.find(|program| plain && program.is_file()).ok_or_else(|| {
-            let places: Vec<String> = self.plugins.iter().map(|directory| directory.display().to_string()).collect();
-            Error::Failed(format!("there is no CNI plugin {name:?} in {}", places.join(" or ")))
+        let is_valid_name = !name.is_empty() && !name.contains('/');
+        let mut paths = self.plugins.iter().map(|directory| directory.join(name));
+        paths.find(|program| is_valid_name && program.is_file()).ok_or_else(|| {
+            let paths: Vec<String> = self.plugins.iter().map(|directory| directory.display().to_string()).collect();
+            Error::Failed(format!("there is no CNI plugin {name:?} in {}", paths.join(" or ")))
         })
     }
 
-    fn told(&self, plugin: &Value, before: Option<&Value>) -> Value {
-        let mut told = plugin.clone();
-        told["name"] = self.configuration.name.clone().into();
-        told["cniVersion"] = self.configuration.cni_version.clone().into();
-        if let Some(before) = before {
-            told["prevResult"] = before.clone();
+    fn build_config(&self, plugin: &Value, previous_result: Option<&Value>) -> Value {
+        let mut config = plugin.clone();
+        config["name"] = self.configuration.name.clone().into();
+        config["cniVersion"] = self.configuration.cni_version.clone().into();
+        if let Some(previous_result) = previous_result {
+            config["prevResult"] = previous_result.clone();
         }
-        told
+        config
     }
 }
 
-/// The first IPv4 address of a result: a list since version 0.3, before that a field of its own.
+/// Returns a result's first IPv4 address, from `ips` (spec 0.3 and later) or `ip4`.
 pub fn address(result: &Value) -> Option<Ipv4Addr> {
     let listed = result["ips"].as_array().map(Vec::as_slice).unwrap_or_default().iter().map(|ip| &ip["address"]);
     listed.chain([&result["ip4"]["ip"]]).find_map(|text| text.as_str()?.split('/').next()?.parse().ok())

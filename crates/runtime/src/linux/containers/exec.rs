@@ -1,6 +1,4 @@
-//! Programs beside a container's own, from the agent's side.
-//!
-//! In: a container directory and a request. Out: the program's streams and its end. Never: enters a namespace: a shim does.
+//! The agent side of `exec`. A shim enters the container's namespaces and starts the process.
 
 use std::{
     io,
@@ -30,39 +28,39 @@ use crate::{
 
 /// Bytes read from a shim at once.
 const READ_BYTES: usize = 4096;
-const SHIM_GONE: &str = "the shim of an executed program ended without a word: see spawner.log in the runtime's directory";
+const SHIM_GONE: &str = "the exec shim exited unexpectedly: see spawner.log in the runtime's directory";
 
-/// Starts a shim with the program; returns when that runs.
+/// Starts a process in the container through a shim and returns once it is running.
 pub(crate) async fn start(shared: Arc<Shared>, id: &str, spec: &ExecSpec) -> Result<Process, Error> {
-    let step = || "prepare the streams of a program".into();
+    let step = || "set up exec streams".into();
     let request = control::encode(spec).context(step)?;
-    let (ours, theirs) = StdUnixStream::pair().context(step)?;
-    ours.set_nonblocking(true).context(step)?;
+    let (agent_end, shim_end) = StdUnixStream::pair().context(step)?;
+    agent_end.set_nonblocking(true).context(step)?;
     let streams = Streams::new(spec).context(step)?;
-    // One byte in an empty socket: this does not block.
-    control::send_descriptors(ours.as_raw_fd(), &streams.far()).context(|| "hand over the streams".into())?;
-    let wanted = id.to_owned();
+    // Writing one byte to an empty socket cannot block.
+    control::send_descriptors(agent_end.as_raw_fd(), &streams.child_fds()).context(|| "send stdio to the exec shim".into())?;
+    let container_id = id.to_owned();
     crate::linux::blocking(move || {
-        let place = shared.place(&wanted)?;
-        shared.spawner.exec(&place.directory, &OwnedFd::from(theirs))
+        let container = shared.find_container(&container_id)?;
+        shared.spawner.exec(&container.directory, &OwnedFd::from(shim_end))
     })
     .await?;
-    let socket = UnixStream::from_std(ours).context(step)?;
-    let mut shim = Shim { socket, pending: Vec::new(), descriptors: Vec::new() };
-    shim.write(&request).await.context(|| "hand over the request".into())?;
-    let near = streams.near;
-    match shim.reply().await? {
+    let socket = UnixStream::from_std(agent_end).context(step)?;
+    let mut shim = ShimConnection { socket, pending: Vec::new(), descriptors: Vec::new() };
+    shim.write(&request).await.context(|| "send the exec request".into())?;
+    let agent_pipes = streams.agent_pipes;
+    match shim.read_reply().await? {
         Reply::Started => {}
         Reply::NoContainer => return Err(Error::NotFound(id.to_owned())),
-        Reply::Refused(why) => return Err(Error::Failed(why)),
+        Reply::Refused(reason) => return Err(Error::Failed(reason)),
         Reply::Exited(_) => return Err(Error::Failed(SHIM_GONE.into())),
     }
     let terminal = match shim.descriptors.pop() {
         Some(fd) => Some(PseudoTerminal::new(fd).context(step)?),
-        None if spec.tty => return Err(Error::Failed("the shim handed over no terminal".into())),
+        None if spec.tty => return Err(Error::Failed("the exec shim did not send a PTY".into())),
         None => None,
     };
-    let exit = Box::pin(shim.exit());
+    let exit = Box::pin(shim.wait());
     Ok(match terminal {
         Some(terminal) => Process {
             stdin: spec.stdin.then(|| Box::new(terminal.clone()) as Input),
@@ -71,69 +69,69 @@ pub(crate) async fn start(shared: Arc<Shared>, id: &str, spec: &ExecSpec) -> Res
             terminal: Some(Box::new(terminal)),
             exit,
         },
-        None => Process { stdin: near.stdin, stdout: near.stdout, stderr: near.stderr, terminal: None, exit },
+        None => Process { stdin: agent_pipes.stdin, stdout: agent_pipes.stdout, stderr: agent_pipes.stderr, terminal: None, exit },
     })
 }
 
-/// The pipes of a program without a terminal.
+/// The stdio pipes of a process without a TTY.
 struct Streams {
-    near: Near,
-    far: Vec<OwnedFd>,
+    agent_pipes: AgentPipes,
+    child_fds: Vec<OwnedFd>,
 }
 
 #[derive(Default)]
-struct Near {
+struct AgentPipes {
     stdin: Option<Input>,
     stdout: Option<Output>,
     stderr: Option<Output>,
 }
 
 impl Streams {
-    /// None with a terminal: the shim makes that.
+    /// Creates the pipes. With a TTY there are none, because the shim allocates a PTY.
     fn new(spec: &ExecSpec) -> io::Result<Self> {
-        let mut streams = Streams { near: Near::default(), far: Vec::new() };
+        let mut streams = Streams { agent_pipes: AgentPipes::default(), child_fds: Vec::new() };
         if spec.tty {
             return Ok(streams);
         }
         if spec.stdin {
             let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-            streams.near.stdin = Some(Box::new(pipe::Sender::from_owned_fd(nonblocking(write)?)?));
-            streams.far.push(read);
+            streams.agent_pipes.stdin = Some(Box::new(pipe::Sender::from_owned_fd(set_nonblocking(write)?)?));
+            streams.child_fds.push(read);
         }
-        for near in [&mut streams.near.stdout, &mut streams.near.stderr] {
+        for agent_pipes in [&mut streams.agent_pipes.stdout, &mut streams.agent_pipes.stderr] {
             let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-            *near = Some(Box::new(pipe::Receiver::from_owned_fd(nonblocking(read)?)?));
-            streams.far.push(write);
+            *agent_pipes = Some(Box::new(pipe::Receiver::from_owned_fd(set_nonblocking(read)?)?));
+            streams.child_fds.push(write);
         }
         Ok(streams)
     }
 
-    fn far(&self) -> Vec<RawFd> {
-        self.far.iter().map(AsRawFd::as_raw_fd).collect()
+    fn child_fds(&self) -> Vec<RawFd> {
+        self.child_fds.iter().map(AsRawFd::as_raw_fd).collect()
     }
 }
 
-/// Only our end: the flag belongs to the open file, and the program's end must block.
-fn nonblocking(fd: OwnedFd) -> io::Result<OwnedFd> {
+/// Sets `O_NONBLOCK`. Use this only on the agent's end, since the child expects blocking I/O.
+fn set_nonblocking(fd: OwnedFd) -> io::Result<OwnedFd> {
     fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok(fd)
 }
 
-/// A shim with its socket.
-struct Shim {
+/// The control connection to an exec shim.
+struct ShimConnection {
     socket: UnixStream,
     pending: Vec<u8>,
     descriptors: Vec<OwnedFd>,
 }
 
-impl Shim {
+impl ShimConnection {
     async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             self.socket.writable().await?;
             match self.socket.try_write(bytes) {
                 Ok(count) => bytes = &bytes[count..],
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // It has not read all because it has refused already: its reply says why.
+                // The shim rejected the request early. Its reply has the reason.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 Err(error) => return Err(error),
             }
@@ -141,8 +139,8 @@ impl Shim {
         Ok(())
     }
 
-    /// The next line that is not empty.
-    async fn reply(&mut self) -> Result<Reply, Error> {
+    /// Reads the next reply, skipping empty lines.
+    async fn read_reply(&mut self) -> Result<Reply, Error> {
         let mut buffer = [0; READ_BYTES];
         loop {
             if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
@@ -150,9 +148,9 @@ impl Shim {
                 if line.len() == 1 {
                     continue;
                 }
-                return serde_json::from_slice(&line).map_err(|error| Error::Failed(format!("a shim said {line:?}: {error}")));
+                return serde_json::from_slice(&line).map_err(|error| Error::Failed(format!("invalid shim reply {line:?}: {error}")));
             }
-            let step = || "listen to the shim of a program".into();
+            let step = || "read from the exec shim".into();
             self.socket.readable().await.context(step)?;
             match self.socket.try_io(Interest::READABLE, || control::receive(&self.socket, &mut buffer)) {
                 Ok((0, _)) => return Err(Error::Failed(SHIM_GONE.into())),
@@ -166,10 +164,10 @@ impl Shim {
         }
     }
 
-    async fn exit(mut self) -> Result<i32, Error> {
-        match self.reply().await? {
+    async fn wait(mut self) -> Result<i32, Error> {
+        match self.read_reply().await? {
             Reply::Exited(code) => Ok(code),
-            other => Err(Error::Failed(format!("a shim said {other:?} of a program that ran"))),
+            other => Err(Error::Failed(format!("unexpected shim reply {other:?} for a running process"))),
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Containers from the agent's side: start once, wait, list, remove.
+//! The agent side of the container lifecycle: start, wait, list and remove.
 //!
-//! In: container specifications and ids. Out: states read from the records that shims write.
-//! Never: starts an id twice, whatever happened in between; waits by polling.
+//! State comes from the records that shims write. A container ID starts at most once, even across
+//! crashes.
 
 pub(super) mod attach;
 pub(super) mod exec;
@@ -21,12 +21,12 @@ use std::{
     time::Duration,
 };
 
-use self::launch::{Place, Reports};
+use self::launch::{ContainerHandle, Reports};
 use super::{
     Shared,
     cgroup::{Layout, hierarchy},
     cni, process,
-    sandbox::{self, Machine, namespaces::Pins, shared_etc, shared_memory},
+    sandbox::{self, HostContext, namespaces::PinnedNamespaces, shared_etc, shared_memory},
     state::{
         directories,
         records::{self, Intent, SandboxRecord},
@@ -37,163 +37,169 @@ use crate::{ContainerSpec, ContainerState, ContainerStatus, Error, Exit, Sandbox
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long a shim may take until its container runs or has failed to. After that it is killed and the container counts as lost.
+/// How long a shim gets to start its container. After that it is killed and the container is lost.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-/// Pause before the records of a container that has just begun are read again, when they could not be.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// How long a look at containers waits for all that are being started, by an earlier process as a rule.
-const STARTING_PATIENCE: Duration = Duration::from_secs(5);
-/// How long it waits beyond that for each one that has lost its shim and is killed.
-const ORPHAN_PATIENCE: Duration = Duration::from_millis(100);
+/// The delay before retrying a failed read of a new container's records.
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a status query waits in total for starting containers, usually launched by a previous
+/// agent.
+const STATUS_START_TIMEOUT: Duration = Duration::from_secs(5);
+/// The extra time that a status query waits for each orphaned container to be killed.
+const STATUS_ORPHAN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The start error of a container whose shim ended before it could do anything.
-const SHIM_VANISHED: &str = "the shim ended before it started the container: see spawner.log in the runtime's directory";
-/// How often a container that no shim has claimed is given to another one: a spawner that was killed takes requests with it.
-const LAUNCHES: usize = 3;
-/// Ended runs of one container that are remembered: a later agent needs as many to know how long the next one has to wait.
-const RUNS_REMEMBERED: usize = 16;
+/// The start error for a container whose shim exited before claiming it.
+const SHIM_VANISHED: &str = "the shim exited before starting the container: see spawner.log in the runtime's directory";
+/// Launch attempts for an unclaimed container. Requests are lost if the spawner is killed.
+const MAX_LAUNCH_ATTEMPTS: usize = 3;
+/// Exited attempts kept per container. A restarted agent needs them to compute the restart backoff.
+const MAX_RETAINED_ATTEMPTS: usize = 16;
 
 impl Shared {
     /// Starts the container unless its id was started before.
     pub(super) async fn start(self: &Arc<Self>, spec: &ContainerSpec) -> Result<ContainerStatus, Error> {
         let sandbox_lock = self.locks.sandbox(&spec.sandbox);
-        let _sandbox_stays = sandbox_lock.read().await;
+        let _sandbox_guard = sandbox_lock.read().await;
         let container_lock = self.locks.container(&spec.id);
-        let _alone = container_lock.write().await;
+        let _container_guard = container_lock.write().await;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        let (place, mut state, begun) = match Place::open(directory)? {
-            Some(place) => {
-                // An earlier process began it, and took its time limit along.
-                match timeout(START_TIMEOUT, place.start_is_over()).await {
-                    Ok(over) => over?,
-                    Err(_) => place.give_up_start()?,
+        let (handle, mut state, pending_launch) = match ContainerHandle::open(directory)? {
+            Some(handle) => {
+                // A previous agent began this start, and its timeout died with it.
+                match timeout(START_TIMEOUT, handle.wait_for_start()).await {
+                    Ok(result) => result?,
+                    Err(_) => handle.abort_start()?,
                 }
-                let state = place.settle(&self.layout).await?;
-                (place, state, None)
+                let state = handle.resolve_state(&self.layout).await?;
+                (handle, state, None)
             }
             None => {
                 let (shared, spec) = (self.clone(), spec.clone());
-                let begun = super::blocking(move || {
-                    let place = shared.intend(&spec)?;
-                    let report = shared.hand_over(&place);
-                    Ok((place, report))
+                let pending_launch = super::blocking(move || {
+                    let handle = shared.write_intent(&spec)?;
+                    let report = shared.spawn_shim(&handle);
+                    Ok((handle, report))
                 });
-                let (place, report) = begun.await?;
-                (place, None, Some(report))
+                let (handle, report) = pending_launch.await?;
+                (handle, None, Some(report))
             }
         };
         if state.is_none() {
-            // No shim has claimed the intent, perhaps because an agent was killed right here. Another shim may be on its way:
-            // whichever claims first runs the container, the other one ends.
-            let refused = self.launch(&place, begun).await;
-            state = self.settle_launched(&place).await?;
+            // The intent is unclaimed, possibly because an agent was killed at this point. If
+            // another shim is already starting, the first to claim it runs the container and the
+            // other exits.
+            let launch_result = self.launch(&handle, pending_launch).await;
+            state = self.resolve_launched(&handle).await?;
             if state.is_none() {
-                // Not the container's fault, and nothing of it has run: the next try finds the intent as after a crash.
-                let refused = match refused {
-                    Err(error) if error.may_pass() => return Err(error),
+                // Do not charge a transient host error to the container. Nothing ran, so a retry
+                // resumes from the intent.
+                let launch_result = match launch_result {
+                    Err(error) if error.is_transient() => return Err(error),
                     other => other,
                 };
-                place.refuse(refused.err().map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()))?;
-                state = place.settle(&self.layout).await?;
+                handle.record_start_error(launch_result.err().map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()))?;
+                state = handle.resolve_state(&self.layout).await?;
             }
         }
-        let state = state.ok_or_else(|| Error::Failed(format!("container {} was neither started nor given up", spec.id)))?;
-        Ok(status_of(&place, state))
+        let state = state.ok_or_else(|| Error::Failed(format!("container {} was neither started nor abandoned", spec.id)))?;
+        Ok(build_status(&handle, state))
     }
 
-    /// Outlasts a lack of file descriptors: after an error the caller believes that nothing runs.
-    async fn settle_launched(&self, place: &Place) -> Result<Option<ContainerState>, Error> {
-        let until = Instant::now() + START_TIMEOUT;
+    /// Resolves the state, retrying transient errors such as `EMFILE`, because the caller takes an
+    /// error to mean that nothing is running.
+    async fn resolve_launched(&self, handle: &ContainerHandle) -> Result<Option<ContainerState>, Error> {
+        let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            match place.settle(&self.layout).await {
-                Err(error) if error.may_pass() && place.claimed() && Instant::now() < until => tokio::time::sleep(LOOK_AGAIN).await,
+            match handle.resolve_state(&self.layout).await {
+                Err(error) if error.is_transient() && handle.is_claimed() && Instant::now() < deadline => tokio::time::sleep(READ_RETRY_INTERVAL).await,
                 settled => return settled,
             }
         }
     }
 
-    /// Makes the intent durable and starts a shim; the socket on which it reports. Blocks.
-    fn hand_over(&self, place: &Place) -> Result<UnixStream, Error> {
-        // From here on the container counts as one that may have run, after a crash of the machine too.
-        self.intents.make_durable(&place.intent)?;
-        self.spawner.container(place)
+    /// Makes the intent durable, starts a shim and returns its report socket. Blocking.
+    fn spawn_shim(&self, handle: &ContainerHandle) -> Result<UnixStream, Error> {
+        // From here on the container is assumed to have possibly run, even after a host crash.
+        self.intents.make_durable(&handle.intent)?;
+        self.spawner.start_container(handle)
     }
 
-    /// Waits for the first report of a shim: of the one that has `begun`, or else of a new one.
-    async fn launch(self: &Arc<Self>, place: &Place, mut begun: Option<Result<UnixStream, Error>>) -> Result<(), Error> {
-        for _ in 0..LAUNCHES {
-            let report = match begun.take() {
+    /// Waits for the first report from the shim in `pending_launch`, or from a new one.
+    async fn launch(self: &Arc<Self>, handle: &ContainerHandle, mut pending_launch: Option<Result<UnixStream, Error>>) -> Result<(), Error> {
+        for _ in 0..MAX_LAUNCH_ATTEMPTS {
+            let report = match pending_launch.take() {
                 Some(report) => report?,
                 None => {
-                    let (shared, place) = (self.clone(), place.clone());
-                    super::blocking(move || shared.hand_over(&place)).await?
+                    let (shared, handle) = (self.clone(), handle.clone());
+                    super::blocking(move || shared.spawn_shim(&handle)).await?
                 }
             };
-            let mut reports = launch::follow(report, self.spawner.idle())?;
+            let mut reports = launch::watch_reports(report, self.spawner.idle())?;
             match timeout(START_TIMEOUT, reports.changed()).await {
                 Ok(Ok(())) => {
-                    self.reports().insert(place.intent.spec.id.clone(), reports);
+                    self.reports().insert(handle.intent.spec.id.clone(), reports);
                 }
-                // The spawner was killed with the request: nobody has claimed the container, so nothing of it has run.
-                Ok(Err(_)) if !place.claimed() => continue,
-                // The shim is gone, or leaves the container to another one.
+                // The spawner died with the request. The container is unclaimed, so retrying is
+                // safe.
+                Ok(Err(_)) if !handle.is_claimed() => continue,
+                // The shim died or lost the claim to another shim.
                 Ok(Err(_)) => {}
-                Err(_) => place.give_up_start()?,
+                Err(_) => handle.abort_start()?,
             }
             return Ok(());
         }
         Ok(())
     }
 
-    /// Writes the intent: from here on the id is taken. It is durable before anything runs: see `launch`.
-    fn intend(&self, spec: &ContainerSpec) -> Result<Place, Error> {
+    /// Writes the intent, which reserves the ID. `spawn_shim` makes it durable before anything
+    /// runs.
+    fn write_intent(&self, spec: &ContainerSpec) -> Result<ContainerHandle, Error> {
         let sandbox_directory = self.directories.sandbox(&spec.sandbox)?;
-        let sandbox = sandbox::record(&sandbox_directory)?.ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
+        let sandbox = sandbox::read_record(&sandbox_directory)?.ok_or_else(|| Error::NotFound(spec.sandbox.clone()))?;
         let directory = self.directories.container(&spec.sandbox, &spec.id)?;
-        if let Some(controller) = hierarchy::missing(&self.layout, &spec.resources) {
+        if let Some(controller) = hierarchy::missing_controller(&self.layout, &spec.resources) {
             tracing::warn!(
                 container = spec.id,
-                "its {controller} limit is not imposed: only root has all cgroups, and a user's service what Delegate= of user@.service names"
+                "the {controller} limit is not enforced: run as root, or as a user service with the controller listed in Delegate= of user@.service"
             );
         }
-        if spec.sees_processes_of.is_some() && self.layout == Layout::Absent {
-            // Without them its processes could not be told from the others' when it ends.
-            return Err(Error::Unsupported("targetContainerName needs cgroups, which piecework has only as root".into()));
+        if spec.target_container.is_some() && self.layout == Layout::Absent {
+            // Cgroups are the only way to tell its processes from the target's when it exits.
+            return Err(Error::Unsupported("targetContainerName needs cgroups; run piecework as root".into()));
         }
         propagation::check(&spec.mounts)?;
-        self.network.spares.serve(&sandbox.spec, spec);
-        let processes = match &spec.sees_processes_of {
+        self.network.netns_pool.check_container(&sandbox.spec, spec);
+        let processes = match &spec.target_container {
             _ if sandbox.spec.share_processes => {
-                let holder = sandbox::process_holder(&sandbox_directory)?;
+                let holder = sandbox::pause_process(&sandbox_directory)?;
                 if holder.is_none() && !sandbox.spec.host_pid {
-                    // The caller has the sandbox repaired then, and no attempt is lost.
+                    // This makes the caller repair the sandbox without using up an attempt.
                     return Err(Error::NotFound(spec.sandbox.clone()));
                 }
                 holder
             }
-            Some(other) => Some(self.place(other)?.first_process()?.ok_or_else(|| Error::NotFound(other.clone()))?),
+            Some(other) => Some(self.find_container(other)?.init_process()?.ok_or_else(|| Error::NotFound(other.clone()))?),
             None => None,
         };
         let shared_cgroup = self.shared_cgroup.path(&self.directories, &self.layout, &spec.security, sandbox.spec.share_processes)?;
         if spec.attempt > 0
-            && let Err(error) = self.forget_earlier_runs(spec)
+            && let Err(error) = self.prune_earlier_attempts(spec)
         {
-            tracing::warn!(container = spec.id, %error, "what earlier runs of a container left stays until its Pod is gone");
+            tracing::warn!(container = spec.id, %error, "failed to remove earlier container attempts; they remain until the Pod is removed");
         }
-        spec.make_log_directory()?;
-        // A disk that refuses the shim would cost an attempt.
-        log::append_to(&spec.log_path).context(|| format!("make {}", spec.log_path.display()))?;
-        fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
-        // Last, because it has to be given back if anything fails from here on.
+        spec.create_log_directory()?;
+        // Detect disk errors here, because a failure in the shim would use up an attempt.
+        log::append_to(&spec.log_path).context(|| format!("create {}", spec.log_path.display()))?;
+        fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
+        // Do this last, because any later failure must release the rootfs.
         let prepared = self.roots.take(&self.directories, spec)?;
         let root = prepared.clone().unwrap_or_else(|| self.directories.roots().join(&spec.id));
         if prepared.is_none() {
-            rootfs_pool::make_own(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
+            rootfs_pool::create_unpooled(&root).inspect_err(|_| rootfs_pool::discard(&root))?;
         }
         let intent = Intent {
             spec: ContainerSpec { rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(), ..spec.clone() },
-            namespaces: Pins::of(&sandbox_directory, &sandbox.spec).paths(),
-            shared_memory: shared_memory::place(&sandbox_directory, &sandbox.spec),
+            namespaces: PinnedNamespaces::from_spec(&sandbox_directory, &sandbox.spec).paths(),
+            shared_memory: shared_memory::mount_point(&sandbox_directory, &sandbox.spec),
             shared_etc: shared_etc::directory(&sandbox_directory),
             cgroup: self.directories.cgroup_container(&spec.sandbox, &spec.id),
             shared_cgroup,
@@ -205,32 +211,32 @@ impl Shared {
             root,
         };
         if let Err(error) = records::write(&directory.join(records::CONTAINER), &intent, false) {
-            // Nobody has seen it.
-            self.roots.give_back(&intent.root, true);
+            // The rootfs was never used.
+            self.roots.release(&intent.root, true);
             return Err(error).context(|| "write container.json".into());
         }
         self.index().insert(spec.id.clone(), spec.sandbox.clone());
-        Ok(Place { directory, intent })
+        Ok(ContainerHandle { directory, intent })
     }
 
-    /// Of a container that is restarted for ever the machine would fill: its ended runs leave their root filesystems, and the oldest ones
-    /// everything. Blocks.
-    fn forget_earlier_runs(&self, spec: &ContainerSpec) -> Result<(), Error> {
-        let mut earlier = places(&self.directories.sandbox(&spec.sandbox)?)?;
-        earlier.retain(|place| place.intent.spec.name == spec.name && place.intent.spec.attempt < spec.attempt);
-        earlier.sort_by_key(|place| Reverse(place.intent.spec.attempt));
-        for (number, Place { directory, intent }) in earlier.into_iter().enumerate() {
+    /// Deletes the rootfs of each exited attempt and the records of the oldest, so that a restart
+    /// loop cannot fill the disk. Blocking.
+    fn prune_earlier_attempts(&self, spec: &ContainerSpec) -> Result<(), Error> {
+        let mut earlier = open_containers(&self.directories.sandbox(&spec.sandbox)?)?;
+        earlier.retain(|handle| handle.intent.spec.name == spec.name && handle.intent.spec.attempt < spec.attempt);
+        earlier.sort_by_key(|handle| Reverse(handle.intent.spec.attempt));
+        for (index, ContainerHandle { directory, intent }) in earlier.into_iter().enumerate() {
             if launch::recorded_exit(&directory)?.is_none() {
                 continue;
             }
-            // For no other container: this one's record still names it.
-            self.roots.give_back(&intent.root, false);
+            // Not reusable, because this attempt's record still refers to it.
+            self.roots.release(&intent.root, false);
             let lock = self.locks.container(&intent.spec.id);
-            // Who looks at all containers passes over one that is locked.
-            if number >= RUNS_REMEMBERED
-                && let Ok(_alone) = lock.try_write()
+            // `status` skips locked containers.
+            if index >= MAX_RETAINED_ATTEMPTS
+                && let Ok(_container_guard) = lock.try_write()
             {
-                tmpfs::forget_one(&self.intents, &directory, &intent.spec.id)?;
+                tmpfs::remove_records(&self.intents, &directory, &intent.spec.id)?;
                 self.index().remove(&intent.spec.id);
                 remove_tree(&directory).context(|| format!("delete {}", directory.display()))?;
             }
@@ -251,60 +257,62 @@ impl Shared {
     }
 
     /// Finds a container by its id.
-    pub(super) fn place(&self, id: &str) -> Result<Place, Error> {
+    pub(super) fn find_container(&self, id: &str) -> Result<ContainerHandle, Error> {
         let missing = || Error::NotFound(id.to_owned());
-        let known = self.index().get(id).cloned();
-        if let Some(sandbox) = known {
-            return Place::open(self.directories.container(&sandbox, id)?)?.ok_or_else(missing);
+        let cached = self.index().get(id).cloned();
+        if let Some(sandbox) = cached {
+            return ContainerHandle::open(self.directories.container(&sandbox, id)?)?.ok_or_else(missing);
         }
-        for sandbox in names(&self.directories.sandboxes())? {
-            if let Some(place) = Place::open(self.directories.container(&sandbox, id)?)? {
+        for sandbox in list_names(&self.directories.sandboxes())? {
+            if let Some(handle) = ContainerHandle::open(self.directories.container(&sandbox, id)?)? {
                 self.index().insert(id.to_owned(), sandbox);
-                return Ok(place);
+                return Ok(handle);
             }
         }
         Err(missing())
     }
 
-    /// Resolves with the container's exit, also if its sandbox is removed meanwhile.
+    /// Waits for the container's exit, even if its sandbox is removed in the meantime.
     pub(super) async fn wait(&self, id: &str) -> Result<Exit, Error> {
-        let place = self.place(id)?;
-        let _registered = Waiting::register(self, id);
+        let handle = self.find_container(id)?;
+        let _registered = WaiterGuard::register(self, id);
         let reports = self.reports().get(id).cloned();
-        let ended = place.ended(&self.layout, reports).await;
+        let exited = handle.wait(&self.layout, reports).await;
         self.reports().remove(id);
-        // The directory may have been removed under our eyes; then the exit was left here.
-        let kept = self.waiters().get(id).and_then(|(_, exit)| exit.clone());
-        kept.map_or(ended, Ok)
+        // If the directory was removed concurrently, the exit was saved here.
+        let saved_exit = self.waiters().get(id).and_then(|(_, exit)| exit.clone());
+        saved_exit.map_or(exited, Ok)
     }
 
-    /// All sandboxes with their settled containers.
+    /// Lists all sandboxes and their containers.
     pub(super) async fn list(&self) -> Result<Vec<SandboxStatus>, Error> {
-        let (mut all, begun) = (Vec::new(), Instant::now());
-        for id in names(&self.directories.sandboxes())? {
+        let (mut all, started_at) = (Vec::new(), Instant::now());
+        for id in list_names(&self.directories.sandboxes())? {
             let lock = self.locks.sandbox(&id);
-            let _stays = lock.read().await;
-            if let Some(record) = sandbox::record(&self.directories.sandbox(&id)?)? {
-                all.push(self.status(&record, begun).await?);
+            let _guard = lock.read().await;
+            if let Some(record) = sandbox::read_record(&self.directories.sandbox(&id)?)? {
+                all.push(self.status(&record, started_at).await?);
             }
         }
         Ok(all)
     }
 
-    /// The sandbox with its containers; one that is just being started by this process is not there yet, nor one whose start still hangs
-    /// `STARTING_PATIENCE` after the look has `begun`. `start` finds both.
-    pub(super) async fn status(&self, record: &SandboxRecord, begun: Instant) -> Result<SandboxStatus, Error> {
+    /// Returns the status of a sandbox and its containers.
+    ///
+    /// Omits containers that this process is starting, and those still starting
+    /// `STATUS_START_TIMEOUT` after `started_at`. `start` finds both.
+    pub(super) async fn status(&self, record: &SandboxRecord, started_at: Instant) -> Result<SandboxStatus, Error> {
         let mut containers = BTreeMap::new();
-        for id in names(&self.directories.containers(&record.spec.id)?)? {
+        for id in list_names(&self.directories.containers(&record.spec.id)?)? {
             let lock = self.locks.container(&id);
-            let Ok(_nobody_starts_it) = lock.try_write() else { continue };
-            let Some(place) = Place::open(self.directories.container(&record.spec.id, &id)?)? else { continue };
-            let Ok(over) = timeout_at(begun + STARTING_PATIENCE, place.start_is_over()).await else { continue };
-            over?;
-            // One without a shim that cannot be killed must not hide all the others.
-            let settled = timeout_at((begun + STARTING_PATIENCE).max(Instant::now() + ORPHAN_PATIENCE), place.settle(&self.layout)).await;
-            if let Some(state) = settled.unwrap_or_else(|_| place.running())? {
-                containers.insert(id, status_of(&place, state));
+            let Ok(_guard) = lock.try_write() else { continue };
+            let Some(handle) = ContainerHandle::open(self.directories.container(&record.spec.id, &id)?)? else { continue };
+            let Ok(result) = timeout_at(started_at + STATUS_START_TIMEOUT, handle.wait_for_start()).await else { continue };
+            result?;
+            // An unkillable orphan must not block the status of other containers.
+            let settled = timeout_at((started_at + STATUS_START_TIMEOUT).max(Instant::now() + STATUS_ORPHAN_TIMEOUT), handle.resolve_state(&self.layout)).await;
+            if let Some(state) = settled.unwrap_or_else(|_| handle.last_running_state())? {
+                containers.insert(id, build_status(&handle, state));
             }
         }
         Ok(SandboxStatus {
@@ -315,51 +323,55 @@ impl Shared {
         })
     }
 
-    /// Ends all containers of a sandbox and removes it. When this returns none of its processes is left and its id is free; its directory,
-    /// namespaces, cgroups and address follow.
+    /// Kills a sandbox's containers and removes it.
+    ///
+    /// On return, its processes are gone and its ID is reusable. Its directory, namespaces, cgroups
+    /// and address are released in the background.
     pub(super) async fn remove(self: &Arc<Self>, id: &str) -> Result<(), Error> {
-        let step = |first_kill| {
+        let step = |kill_first| {
             let (shared, id) = (Arc::clone(self), id.to_owned());
-            super::blocking(move || shared.remove_or_kill(&id, first_kill))
+            super::blocking(move || shared.remove_or_kill(&id, kill_first))
         };
         let dying = step(true).await?;
         if dying.is_empty() {
             return Ok(());
         }
-        // Without a thread: what waits for a filesystem that does not answer cannot be killed, and there may be hundreds.
-        for (container, first_process) in dying {
-            launch::killed(&container, first_process).await?;
+        // Wait asynchronously: hundreds of processes may be stuck on an unresponsive filesystem.
+        for (container, pidfd) in dying {
+            launch::wait_killed(&container, pidfd).await?;
         }
         step(false).await.map(drop)
     }
 
-    /// `first_kill`: containers that run are only killed, and the sandbox stays. Out: these, with their first processes. Blocks.
-    fn remove_or_kill(self: &Arc<Self>, id: &str, first_kill: bool) -> Result<Vec<(String, OwnedFd)>, Error> {
+    /// Removes the sandbox. If `kill_first` is set and containers are running, only kills them and
+    /// returns their IDs and init pidfds. Blocking.
+    fn remove_or_kill(self: &Arc<Self>, id: &str, kill_first: bool) -> Result<Vec<(String, OwnedFd)>, Error> {
         let directory = self.directories.sandbox(id)?;
         if !directory.exists() {
-            // A creation that failed may not have been able to give its address back.
+            // A failed creation may have leaked its address.
             cni::delete(&self.directories, id, Path::new(""))?;
             return Ok(Vec::new());
         }
-        let (ended, others) = ended_and_others(&directory)?;
+        let (exited, live) = partition_exited(&directory)?;
         let mut dying = Vec::new();
-        for place in others.iter().filter(|_| first_kill) {
-            dying.extend(place.kill()?.map(|first_process| (place.intent.spec.id.clone(), first_process)));
+        for handle in live.iter().filter(|_| kill_first) {
+            dying.extend(handle.kill()?.map(|pidfd| (handle.intent.spec.id.clone(), pidfd)));
         }
         if !dying.is_empty() {
             return Ok(dying);
         }
-        let record = sandbox::record(&directory)?;
-        let exits = if others.is_empty() { ended } else { end_all(self.machine(), &directory, true)? };
+        let record = sandbox::read_record(&directory)?;
+        let exits = if live.is_empty() { exited } else { terminate_all(self.host(), &directory, true)? };
         for (container, exit) in exits {
-            // For those who wait: the record is about to go.
-            if let Some((_, kept)) = self.waiters().get_mut(&container) {
-                *kept = Some(exit);
+            // Save the exit for waiters before the record is deleted.
+            if let Some((_, saved_exit)) = self.waiters().get_mut(&container) {
+                *saved_exit = Some(exit);
             }
         }
-        // Before it is out of sight: whoever asked tries again if a plugin fails, as it does upstream.
-        cni::delete(&self.directories, id, &Pins::all(&directory).network())?;
-        self.throw_away(id, &directory, record.and_then(|record| record.on_bridge()))?;
+        // Do this while the sandbox is still listed, so that the caller retries if a plugin fails,
+        // as the kubelet does.
+        cni::delete(&self.directories, id, &PinnedNamespaces::all(&directory).network())?;
+        self.move_to_trash(id, &directory, record.and_then(|record| record.bridge_address()))?;
         self.index().retain(|_, sandbox| sandbox != id);
         // A closed channel belongs to a shim that is gone.
         self.reports().retain(|_, reports| reports.has_changed().is_ok());
@@ -367,67 +379,67 @@ impl Shared {
     }
 }
 
-fn places(sandbox: &Path) -> Result<Vec<Place>, Error> {
+fn open_containers(sandbox: &Path) -> Result<Vec<ContainerHandle>, Error> {
     let directory = sandbox.join(directories::CONTAINERS);
-    let mut places = Vec::new();
-    for container in names(&directory)? {
-        places.extend(Place::open(directory.join(container))?);
+    let mut handles = Vec::new();
+    for container in list_names(&directory)? {
+        handles.extend(ContainerHandle::open(directory.join(container))?);
     }
-    Ok(places)
+    Ok(handles)
 }
 
-/// Exits by the ids of their containers.
+/// Exits by container ID.
 type Exits = Vec<(String, Exit)>;
 
-/// The containers below a sandbox's directory: the exits of those that have ended, and the others.
-fn ended_and_others(sandbox: &Path) -> Result<(Exits, Vec<Place>), Error> {
+/// Splits a sandbox's containers into recorded exits and containers that have none yet.
+fn partition_exited(sandbox: &Path) -> Result<(Exits, Vec<ContainerHandle>), Error> {
     let directory = sandbox.join(directories::CONTAINERS);
-    let (mut ended, mut others) = (Vec::new(), Vec::new());
-    for id in names(&directory)? {
+    let (mut exited, mut live) = (Vec::new(), Vec::new());
+    for id in list_names(&directory)? {
         let container = directory.join(&id);
         match launch::recorded_exit(&container)? {
-            Some(exit) => ended.push((id, exit)),
-            None => others.extend(Place::open(container)?),
+            Some(exit) => exited.push((id, exit)),
+            None => live.extend(ContainerHandle::open(container)?),
         }
     }
-    Ok((ended, others))
+    Ok((exited, live))
 }
 
-/// Kills all containers below a sandbox's directory and returns their exits once their shims have left. `own_cgroups`: no other sandbox
-/// has cgroups of the same names.
-pub(super) fn end_all(machine: Machine<'_>, sandbox: &Path, own_cgroups: bool) -> Result<Exits, Error> {
-    let (mut exits, others) = ended_and_others(sandbox)?;
-    // All at once, then wait for each: their shims wind up in parallel.
-    for place in &others {
-        place.signal(libc::SIGKILL)?;
+/// Kills a sandbox's containers, waits for their shims and returns the exits. `own_cgroups` means
+/// that no other sandbox uses the same cgroup paths.
+pub(super) fn terminate_all(host: HostContext<'_>, sandbox: &Path, own_cgroups: bool) -> Result<Exits, Error> {
+    let (mut exits, live) = partition_exited(sandbox)?;
+    // Kill all before waiting, so that the shims finish in parallel.
+    for handle in &live {
+        handle.signal(libc::SIGKILL)?;
         if own_cgroups {
-            // Also what has not come as far as to be recorded.
-            hierarchy::kill(machine.layout, &place.intent.cgroup)?;
+            // This also catches processes that are not recorded yet.
+            hierarchy::kill(host.layout, &handle.intent.cgroup)?;
         }
     }
     for (id, _) in &exits {
-        launch::see_off(&sandbox.join(directories::CONTAINERS).join(id))?;
+        launch::wait_for_shim(&sandbox.join(directories::CONTAINERS).join(id))?;
     }
-    for place in others {
-        exits.push((place.intent.spec.id.clone(), place.wind_up(machine.layout)?));
+    for handle in live {
+        exits.push((handle.intent.spec.id.clone(), handle.finalize(host.layout)?));
     }
     Ok(exits)
 }
 
-/// One caller that waits for a container, so that its exit is kept for it.
-struct Waiting<'a> {
+/// Registers a waiter, so that the container's exit is saved if its sandbox is removed.
+struct WaiterGuard<'a> {
     shared: &'a Shared,
     id: String,
 }
 
-impl<'a> Waiting<'a> {
+impl<'a> WaiterGuard<'a> {
     fn register(shared: &'a Shared, id: &str) -> Self {
         shared.waiters().entry(id.to_owned()).or_insert((0, None)).0 += 1;
-        Waiting { shared, id: id.to_owned() }
+        WaiterGuard { shared, id: id.to_owned() }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         let mut waiters = self.shared.waiters();
         if let Some((count, _)) = waiters.get_mut(&self.id) {
@@ -439,8 +451,8 @@ impl Drop for Waiting<'_> {
     }
 }
 
-fn status_of(place: &Place, state: ContainerState) -> ContainerStatus {
-    let spec = &place.intent.spec;
+fn build_status(handle: &ContainerHandle, state: ContainerState) -> ContainerStatus {
+    let spec = &handle.intent.spec;
     ContainerStatus {
         id: spec.id.clone(),
         name: spec.name.clone(),
@@ -451,9 +463,9 @@ fn status_of(place: &Place, state: ContainerState) -> ContainerStatus {
     }
 }
 
-/// Names of the directories in a directory, sorted; none if it does not exist.
-pub(crate) fn names(directory: &Path) -> Result<Vec<String>, Error> {
-    // All or an error: a container whose intent is overlooked would run again.
+/// Returns the sorted entry names of a directory, or none if it does not exist.
+pub(crate) fn list_names(directory: &Path) -> Result<Vec<String>, Error> {
+    // Fail on any error, because a container whose intent is skipped would run again.
     let entries = match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         result => result.context(|| format!("list {}", directory.display()))?,

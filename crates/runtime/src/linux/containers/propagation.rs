@@ -1,31 +1,35 @@
-//! Whether mounts that a container makes in a volume can reach the machine, as `mountPropagation: Bidirectional` promises.
+//! Checks that `mountPropagation: Bidirectional` volumes are on shared mounts.
 //!
-//! In: the container's mounts, those of the machine. Out: an error that says what to do where they cannot: in silence a Pod would wait for
-//! files that never come. Never: a change of the machine's mounts.
+//! Otherwise mounts would silently fail to propagate to the host. The host's mounts are never
+//! modified.
 
 use crate::{Error, Mount, Propagation, error::Context as _, linux::rootless, mounts};
 
-/// Looks only if somebody asks for it.
-pub fn check(asked: &[Mount]) -> Result<(), Error> {
-    for mount in asked.iter().filter(|mount| mount.propagation == Propagation::Bidirectional) {
-        let part = mount.sub_path.as_ref().map(|path| mount.source.join(path)).filter(|part| part.exists());
-        let place = part.as_ref().unwrap_or(&mount.source);
-        let below = mounts::of(place).context(|| format!("find the mount of {}", place.display()))?;
-        if let Some(why) = refusal(mount, &below, rootless::is_inside()) {
-            return Err(Error::Unsupported(why));
+/// Checks each bidirectional volume.
+///
+/// # Errors
+///
+/// Fails if its host mount cannot be found or is not shared.
+pub fn check(volumes: &[Mount]) -> Result<(), Error> {
+    for mount in volumes.iter().filter(|mount| mount.propagation == Propagation::Bidirectional) {
+        let sub_path = mount.sub_path.as_ref().map(|path| mount.source.join(path)).filter(|sub_path| sub_path.exists());
+        let source = sub_path.as_ref().unwrap_or(&mount.source);
+        let host_mount = mounts::find_containing(source).context(|| format!("find the mount of {}", source.display()))?;
+        if let Some(reason) = rejection_reason(mount, &host_mount, rootless::is_active()) {
+            return Err(Error::Unsupported(reason));
         }
     }
     Ok(())
 }
 
-/// `below`: what the volume lies on.
-fn refusal(mount: &Mount, below: &mounts::Mount, rootless: bool) -> Option<String> {
-    if below.shared {
+/// Returns why `host_mount`, which contains the volume, cannot propagate mounts.
+fn rejection_reason(mount: &Mount, host_mount: &mounts::Mount, rootless: bool) -> Option<String> {
+    if host_mount.shared {
         return None;
     }
-    let (source, mount_point) = (mount.source.display(), below.mount_point.display());
+    let (source, mount_point) = (mount.source.display(), host_mount.mount_point.display());
     let advice = if rootless {
-        "only as root piecework can share mounts with the machine".to_owned()
+        "run piecework as root to share mounts with the host".to_owned()
     } else {
         format!("run `mount --make-shared {mount_point}` on the node")
     };
@@ -37,14 +41,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_shared_mounts_carry_others_to_the_machine() {
+    fn bidirectional_requires_a_shared_mount() {
         let mount = Mount { source: "/data/x".into(), ..Mount::default() };
         let advice = |shared: bool, rootless: bool| {
-            let below = mounts::Mount { mount_point: "/data".into(), shared, ..mounts::Mount::default() };
-            refusal(&mount, &below, rootless).and_then(|why| why.rsplit(": ").next().map(str::to_owned))
+            let host_mount = mounts::Mount { mount_point: "/data".into(), shared, ..mounts::Mount::default() };
+            rejection_reason(&mount, &host_mount, rootless).and_then(|reason| reason.rsplit(": ").next().map(str::to_owned))
         };
         assert_eq!((advice(true, false), advice(true, true)), (None, None));
         assert_eq!(advice(false, false).as_deref(), Some("run `mount --make-shared /data` on the node"));
-        assert_eq!(advice(false, true).as_deref(), Some("only as root piecework can share mounts with the machine"));
+        assert_eq!(advice(false, true).as_deref(), Some("run piecework as root to share mounts with the host"));
     }
 }

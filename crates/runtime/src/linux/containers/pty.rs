@@ -1,7 +1,4 @@
-//! Our end of a terminal that a program in a container has.
-//!
-//! In: a descriptor of the terminal multiplexer. Out: an asynchronous stream of both directions, and its size.
-//! Never: keeps the terminal alive: when the last clone is dropped, the program's session is hung up.
+//! Async I/O on the master side of a container's PTY.
 
 use std::{
     io,
@@ -16,11 +13,16 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use crate::{Error, Terminal, error::Context as _, shim::stdio::terminal, sys::reactor::RegisteredFd};
 
-/// Clones are the same terminal.
+/// A PTY master. Dropping the last clone hangs up the session.
 #[derive(Debug, Clone)]
 pub struct PseudoTerminal(Arc<RegisteredFd>);
 
 impl PseudoTerminal {
+    /// Wraps a PTY master fd.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it cannot be made non-blocking or registered with the reactor.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         Ok(PseudoTerminal(Arc::new(RegisteredFd::new(fd, Interest::READABLE | Interest::WRITABLE)?)))
@@ -38,15 +40,15 @@ impl AsyncRead for PseudoTerminal {
         loop {
             let mut guard = ready!(self.0.poll_read_ready(context))?;
             let read = guard.try_io(|fd| {
-                let room = buffer.initialize_unfilled();
-                nix::unistd::read(fd.as_raw_fd(), room).map_err(io::Error::from)
+                let unfilled = buffer.initialize_unfilled();
+                nix::unistd::read(fd.as_raw_fd(), unfilled).map_err(io::Error::from)
             });
             match read {
                 Ok(Ok(count)) => {
                     buffer.advance(count);
                     return Poll::Ready(Ok(()));
                 }
-                // The last program that had it open has ended.
+                // `EIO` means that the last slave fd was closed.
                 Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(Ok(())),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(Err(error)) => return Poll::Ready(Err(error)),
@@ -73,7 +75,7 @@ impl AsyncWrite for PseudoTerminal {
         Poll::Ready(Ok(()))
     }
 
-    /// A terminal has no half that could be closed.
+    /// A PTY cannot be half-closed.
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

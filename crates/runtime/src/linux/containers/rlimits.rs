@@ -55,6 +55,10 @@ impl FromStr for Rlimit {
 
 /// Raises this process's hard limits to cover `limits`, so that a limit that cannot be granted fails
 /// the agent's start instead of every container's.
+///
+/// # Errors
+///
+/// Fails if a resource is unknown or its hard limit cannot be raised.
 pub fn reserve(limits: &[Rlimit]) -> Result<(), Error> {
     for limit in limits {
         let name = limit.kind.to_ascii_lowercase();
@@ -71,6 +75,10 @@ pub fn reserve(limits: &[Rlimit]) -> Result<(), Error> {
 }
 
 /// Applies `limits` to the calling process. The last entry for a resource wins.
+///
+/// # Errors
+///
+/// Fails if a resource is unknown or `setrlimit` fails.
 pub fn apply(limits: &[Rlimit]) -> Result<(), String> {
     // Each is set only once, because raising a hard limit again requires CAP_SYS_RESOURCE.
     let limits: BTreeMap<&str, &Rlimit> = limits.iter().map(|limit| (limit.kind.as_str(), limit)).collect();

@@ -1,16 +1,14 @@
-//! Root filesystems prepared ahead: overlays that are mounted once and used again by the next container of the same image if the last one
-//! wrote nothing to it.
+//! A pool of overlayfs root filesystems, reused by the next container of the same image.
 //!
-//! In: layers; containers that come and go. Out: a mounted overlay for each, with nothing of another container in it.
-//! Never: gives an overlay to a second container if anything in its upper directory was touched at all (change times tell, to the
-//! nanosecond), if a container had the right to change the mount itself, or if somebody outside its Pod may still hold a file of it open;
-//! keeps an image from being deleted for longer than `IDLE`.
+//! Mounting an overlay creates nine files in its work directory and deletes most of them, which
+//! costs more than creating all of a container's namespaces.
 //!
-//! Nearly every container mounts something where its image has no directory (its Pod's token). Those directories are made ahead, too: made
-//! by the shim, they would count as written.
+//! An overlay is reused only if its upper directory is unmodified (by nanosecond ctimes), the
+//! container could not change mounts, and no process outside its Pod can hold one of its files
+//! open. An idle overlay pins its image for at most `IDLE_TIMEOUT`.
 //!
-//! Making an overlay makes nine files in its work directory and deletes most of them again, which costs more than all namespaces of a
-//! container.
+//! Most containers need mount points that the image lacks, such as for the service account token.
+//! These are created up front so that they do not count as modifications.
 
 use std::{
     collections::BTreeMap,
@@ -38,96 +36,103 @@ use crate::{
 };
 use piecework_fs::remove_tree;
 
-/// How long an overlay that nobody uses is kept.
-const IDLE: Duration = Duration::from_secs(5);
-/// Overlays that wait for a container; more are not kept.
+/// How long an unused overlay is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of idle overlays.
 const MAX_IDLE: usize = 32;
-/// Longest option string: the kernel takes a page with all options.
+/// The kernel limits mount options to one page.
 const MAX_OPTIONS_BYTES: usize = 3500;
-/// Inside a root's directory: where the overlay is mounted.
+/// The overlay's mount point within a rootfs directory.
 pub const MOUNTED: &str = "mounted";
-/// Inside: what the container writes.
+/// The overlay's `upperdir`.
 pub const UPPER: &str = "upper";
-/// Inside: what the overlay needs beside that.
+/// The overlay's `workdir`.
 pub const WORK: &str = "work";
-/// Inside: the volumes that the image declares.
+/// The directory of the volumes that the image declares.
 pub const VOLUMES: &str = "volumes";
-/// Inside, while the overlay is mounted.
-const SHOWN: &str = "shown";
-/// What an overlay may have in its upper directory when it is new; there are only directories for mounts.
+/// The temporary mount point of a `HostRootView`.
+const HOST_VIEW: &str = "shown";
+/// Maximum entries in a pristine upper directory, which contains only mount points.
 const MAX_ENTRIES: usize = 64;
 
-/// When each file and directory was changed, its mode and its owner, in the order of their paths.
+/// The ctime, mode and owner of each entry, sorted by path.
 type ChangeTimes = Vec<(PathBuf, (i64, i64), (u32, u32, u32))>;
 
-struct Prepared {
+struct PooledRootfs {
     layers: Vec<PathBuf>,
-    /// Directories that were made for mounts.
-    places: Vec<String>,
+    /// Mount points created in advance.
+    mount_points: Vec<String>,
     directory: PathBuf,
-    /// None: it is not known, so the root is not used again.
-    untouched: Option<ChangeTimes>,
-    /// Shared locks: the image store deletes no layer that somebody has locked.
+    /// The pristine state. If it is unknown, the rootfs is not reused.
+    baseline: Option<ChangeTimes>,
+    /// Shared locks that stop the image store from deleting the layers.
     _locks: Vec<File>,
-    /// Which time it waits for a container.
-    waiting: u64,
+    /// Identifies the current idle period, so that stale timers are ignored.
+    idle_id: u64,
 }
 
 /// The overlays of one runtime.
 #[derive(Default)]
-pub struct Roots {
+pub struct RootfsPool {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    idle: Vec<Prepared>,
-    /// By directory.
-    used: BTreeMap<PathBuf, Prepared>,
+    idle: Vec<PooledRootfs>,
+    /// Overlays in use, by directory.
+    used: BTreeMap<PathBuf, PooledRootfs>,
 }
 
-impl Roots {
+impl RootfsPool {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The directory of an overlay for this container, or `None`: it gets one that its shim makes. Blocks.
+    /// Returns the directory of a mounted overlay, or `None` if the shim must mount its own.
+    /// Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directories or layer locks cannot be set up, or a host-root overlay cannot be
+    /// mounted.
     pub fn take(&self, directories: &Directories, spec: &ContainerSpec) -> Result<Option<PathBuf>, Error> {
-        let machine = spec.layers.iter().any(|layer| is_machine(layer));
-        if !machine && spec.security.may_mount() {
+        let uses_host_root = spec.layers.iter().any(|layer| is_host_root(layer));
+        if !uses_host_root && spec.security.may_mount() {
             return Ok(None);
         }
-        let places = places(spec);
-        if !machine {
+        let mount_points = required_mount_points(spec);
+        if !uses_host_root {
             let mut state = self.state();
-            if let Some(index) = state.idle.iter().position(|root| root.layers == spec.layers && root.places == places) {
+            if let Some(index) = state.idle.iter().position(|root| root.layers == spec.layers && root.mount_points == mount_points) {
                 let root = state.idle.swap_remove(index);
                 let directory = root.directory.clone();
                 state.used.insert(directory.clone(), root);
                 return Ok(Some(directory));
             }
         }
-        let Some(root) = self.make(directories, &spec.layers, places)? else { return Ok(None) };
+        let Some(root) = self.create(directories, &spec.layers, mount_points)? else { return Ok(None) };
         let directory = root.directory.clone();
         self.state().used.insert(directory.clone(), root);
         Ok(Some(directory))
     }
 
-    fn make(&self, directories: &Directories, layers: &[PathBuf], places: Vec<String>) -> Result<Option<Prepared>, Error> {
-        let directory = directories.roots().join(format!("prepared-{}-{}", process(), number()));
-        let plain = |path: &Path| path.to_str().is_some_and(|text| text.is_ascii() && !text.contains([',', ':', '\\']));
+    fn create(&self, directories: &Directories, layers: &[PathBuf], mount_points: Vec<String>) -> Result<Option<PooledRootfs>, Error> {
+        let directory = directories.roots().join(format!("prepared-{}-{}", process_token(), next_id()));
+        let is_safe = |path: &Path| path.to_str().is_some_and(|text| text.is_ascii() && !text.contains([',', ':', '\\']));
         let mut lower: Vec<&Path> = layers.iter().rev().map(PathBuf::as_path).collect();
         let base = directories.base();
-        let machine = layers.iter().any(|layer| is_machine(layer));
-        if !lower.iter().copied().chain([base.as_path()]).all(plain) || !plain(&directory) {
-            // The shim has links for such names, but the machine's root lies above them.
-            let odd = || Error::Unsupported(format!("this image needs a data directory with a plain name, not {}", directory.display()));
-            return if machine { Err(odd()) } else { Ok(None) };
+        let uses_host_root = layers.iter().any(|layer| is_host_root(layer));
+        if !lower.iter().copied().chain([base.as_path()]).all(is_safe) || !is_safe(&directory) {
+            // The shim works around such paths with symlinks, but cannot for the host root, which
+            // contains them.
+            let unsupported = || Error::Unsupported(format!("this image requires an ASCII data directory path without commas, colons or backslashes: {}", directory.display()));
+            return if uses_host_root { Err(unsupported()) } else { Ok(None) };
         }
-        let through = directory.join(SHOWN);
-        let shown = if machine { Shown::mount(&through, &lower).context(|| "show this machine's root filesystem".into())? } else { None };
-        if shown.is_some() {
-            lower = vec![&through];
+        let view_path = directory.join(HOST_VIEW);
+        let host_view = if uses_host_root { HostRootView::mount(&view_path, &lower).context(|| "mount a view of the host's root filesystem".into())? } else { None };
+        if host_view.is_some() {
+            lower = vec![&view_path];
         }
         lower.push(&base);
         let lower: Vec<String> = lower.iter().map(|path| path.display().to_string()).collect();
@@ -140,13 +145,13 @@ impl Roots {
             rootless::overlay_option()
         );
         if options.len() > MAX_OPTIONS_BYTES || layers.iter().any(|layer| !layer.exists()) {
-            // The shim can say what is missing.
+            // Let the shim report the problem.
             return Ok(None);
         }
         let step = || format!("prepare a root filesystem in {}", directory.display());
         let locks = layers
             .iter()
-            .filter(|layer| !is_machine(layer))
+            .filter(|layer| !is_host_root(layer))
             .map(|layer| File::open(layer).and_then(|file| file.lock_shared().map(|()| file)));
         let locks = locks.collect::<io::Result<Vec<_>>>().context(step)?;
         let mounted = directory.join(MOUNTED);
@@ -154,59 +159,60 @@ impl Roots {
             fs::create_dir_all(path).context(step)?;
         }
         fs::set_permissions(&upper, fs::Permissions::from_mode(0o755)).context(step)?;
-        let made = mount(Some("overlay"), &mounted, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
-        drop(shown);
-        if let Err(error) = made {
-            // An older kernel, or a filesystem that cannot: the shim tries, and tells.
+        let result = mount(Some("overlay"), &mounted, Some("overlay"), MsFlags::empty(), Some(options.as_str()));
+        drop(host_view);
+        if let Err(error) = result {
+            // The kernel or filesystem lacks support. The shim retries and reports any error.
             let _ = remove_tree(&directory);
-            return if machine { Err(io::Error::from(error)).context(step) } else { Ok(None) };
+            return if uses_host_root { Err(io::Error::from(error)).context(step) } else { Ok(None) };
         }
-        for place in &places {
-            // Where the image has something else, the shim finds out, and says so.
-            let _ = safe_path::make_directories(&mounted, Path::new(place));
+        for mount_point in &mount_points {
+            // The shim reports conflicts with files in the image.
+            let _ = safe_path::create_dir_all(&mounted, Path::new(mount_point));
         }
-        let untouched = if machine { None } else { change_times(&directory).ok() };
-        Ok(Some(Prepared { layers: layers.to_vec(), places, directory, untouched, _locks: locks, waiting: 0 }))
+        let baseline = if uses_host_root { None } else { change_times(&directory).ok() };
+        Ok(Some(PooledRootfs { layers: layers.to_vec(), mount_points, directory, baseline, _locks: locks, idle_id: 0 }))
     }
 
-    /// Takes an overlay back whose Pod has ended with all its processes. `secluded`: nobody else can hold a file of it open. Blocks.
-    pub fn give_back(self: &Arc<Self>, directory: &Path, secluded: bool) {
-        let known = self.state().used.remove(directory).filter(|_| secluded);
+    /// Pools or discards an overlay after all of its Pod's processes have exited. `isolated` means
+    /// that no other process can hold its files open. Blocking.
+    pub fn release(self: &Arc<Self>, directory: &Path, isolated: bool) {
+        let pooled = self.state().used.remove(directory).filter(|_| isolated);
         let clean =
-            known.filter(|root| root.untouched.as_ref().is_some_and(|before| change_times(directory).is_ok_and(|now| now == *before)));
+            pooled.filter(|root| root.baseline.as_ref().is_some_and(|before| change_times(directory).is_ok_and(|now| now == *before)));
         if let Some(mut root) = clean {
-            root.waiting = number();
-            let waiting = root.waiting;
+            root.idle_id = next_id();
+            let idle_id = root.idle_id;
             let mut state = self.state();
             if state.idle.len() < MAX_IDLE {
                 state.idle.push(root);
                 drop(state);
-                self.discard_later(waiting);
+                self.discard_later(idle_id);
                 return;
             }
         }
         discard(directory);
     }
 
-    /// An overlay that still waits after a while goes.
-    fn discard_later(self: &Arc<Self>, waiting: u64) {
+    /// Discards the overlay if it is still idle after `IDLE_TIMEOUT`.
+    fn discard_later(self: &Arc<Self>, idle_id: u64) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let roots = self.clone();
         runtime.spawn(async move {
-            tokio::time::sleep(IDLE).await;
-            if let Some(root) = roots.take_idle(waiting) {
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            if let Some(root) = roots.take_idle(idle_id) {
                 let _ = tokio::task::spawn_blocking(move || discard(&root.directory)).await;
             }
         });
     }
 
-    fn take_idle(&self, waiting: u64) -> Option<Prepared> {
+    fn take_idle(&self, idle_id: u64) -> Option<PooledRootfs> {
         let mut state = self.state();
-        let index = state.idle.iter().position(|root| root.waiting == waiting)?;
+        let index = state.idle.iter().position(|root| root.idle_id == idle_id)?;
         Some(state.idle.swap_remove(index))
     }
 
-    /// Lets go of all that wait. Blocks.
+    /// Discards all idle overlays. Blocking.
     pub fn discard_idle(&self) {
         let idle = std::mem::take(&mut self.state().idle);
         for root in idle {
@@ -215,33 +221,41 @@ impl Roots {
     }
 }
 
-/// The directories of a root whose overlay the shim makes. Idempotent.
-pub fn make_own(root: &Path) -> Result<(), Error> {
-    fs::create_dir_all(root).context(|| format!("make {}", root.display()))?;
+/// Creates the directories for an overlay that the shim mounts. Idempotent.
+///
+/// # Errors
+///
+/// Fails if a directory cannot be created.
+pub fn create_unpooled(root: &Path) -> Result<(), Error> {
+    fs::create_dir_all(root).context(|| format!("create {}", root.display()))?;
     for (name, mode) in [(UPPER, 0o755), (WORK, 0o700)] {
         let path = root.join(name);
-        let step = || format!("make {}", path.display());
+        let step = || format!("create {}", path.display());
         match fs::create_dir(&path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error).context(step),
             _ => {}
         }
-        // The upper directory is the root directory that the container sees.
+        // The upper directory's mode becomes the mode of the container's `/`.
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).context(step)?;
     }
     Ok(())
 }
 
-/// Whether this layer is the machine's own root filesystem. Its files change, and an overlay that is mounted remembers what it found where.
-/// Nobody deletes it, so it is not locked: everybody could hold the lock.
-pub fn is_machine(layer: &Path) -> bool {
+/// Returns whether the layer is the host's root filesystem.
+///
+/// Such overlays are not reused, because host files change and overlayfs caches lookups. The layer
+/// is not locked either: it is never deleted, and any user could hold the lock.
+pub fn is_host_root(layer: &Path) -> bool {
     layer == Path::new("/")
 }
 
-/// Shows the machine's root through an overlay of its own, because an upper directory must not lie below a lower one.
-struct Shown(PathBuf);
+/// A read-only overlay of the host's root, needed because an `upperdir` cannot be inside a
+/// `lowerdir`.
+struct HostRootView(PathBuf);
 
-impl Shown {
-    /// None: the machine's root is an overlay itself, on which another one may lie once; its data lies on another filesystem then.
+impl HostRootView {
+    /// Returns `None` if the host's root is itself an overlay. Only one more can be stacked on it,
+    /// and the data directory is then on another filesystem.
     fn mount(directory: &Path, lower: &[&Path]) -> io::Result<Option<Self>> {
         if statfs("/")?.filesystem_type() == OVERLAYFS_SUPER_MAGIC {
             return Ok(None);
@@ -250,94 +264,98 @@ impl Shown {
         fs::create_dir_all(directory)?;
         let options = format!("lowerdir={}", lower.join(":"));
         mount(Some("overlay"), directory, Some("overlay"), MsFlags::MS_RDONLY, Some(options.as_str()))?;
-        Ok(Some(Shown(directory.to_owned())))
+        Ok(Some(HostRootView(directory.to_owned())))
     }
 }
 
-impl Drop for Shown {
-    /// Whatever lies on it keeps it.
+impl Drop for HostRootView {
+    /// An overlay stacked on the view keeps it alive after the unmount.
     fn drop(&mut self) {
         if let Err(error) = umount2(&self.0, MntFlags::MNT_DETACH) {
-            tracing::warn!(%error, directory = %self.0.display(), "cannot unmount");
+            tracing::warn!(%error, directory = %self.0.display(), "failed to unmount the host root view");
         }
     }
 }
 
-/// Never the same twice in this process, which tests open several runtimes in.
-fn number() -> u64 {
+/// Returns a process-wide unique ID, since tests open several runtimes in one process.
+fn next_id() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Names this process among all that ever make roots here: records of containers name roots that are gone already.
-fn process() -> i128 {
-    static BEGUN: OnceLock<i128> = OnceLock::new();
-    *BEGUN.get_or_init(|| clock::now().as_nanosecond())
+/// Returns a token unique to this process, so that a new rootfs never takes a name that old records
+/// refer to.
+fn process_token() -> i128 {
+    static STARTED_AT: OnceLock<i128> = OnceLock::new();
+    *STARTED_AT.get_or_init(|| clock::now().as_nanosecond())
 }
 
-/// Whether another container may get the root of one that has ended, as far as its shim can tell. With files in it, it certainly may not,
-/// and need not take up room until the Pod is gone.
-pub fn may_serve_again(directory: &Path) -> bool {
-    let only_directories = |found: ChangeTimes| found.iter().all(|(_, _, (mode, _, _))| mode & libc::S_IFMT == libc::S_IFDIR);
+/// Returns whether an exited container's rootfs might be reusable. If it contains files it is not,
+/// and the shim can free the space right away.
+pub fn may_be_reusable(directory: &Path) -> bool {
+    let only_directories = |entries: ChangeTimes| entries.iter().all(|(_, _, (mode, _, _))| mode & libc::S_IFMT == libc::S_IFDIR);
     directory.join(MOUNTED).exists() && change_times(directory).is_ok_and(only_directories)
 }
 
-/// Unmounts and deletes. What is still in use elsewhere (a mount namespace that is just going away) stays until the next start.
+/// Unmounts and deletes a rootfs. If it is still busy, for example in a dying mount namespace, it
+/// remains until the next start.
 pub fn discard(directory: &Path) {
-    for mounted in [MOUNTED, SHOWN] {
+    for mounted in [MOUNTED, HOST_VIEW] {
         match umount2(&directory.join(mounted), MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
-            Err(error) => tracing::warn!(%error, directory = %directory.display(), "cannot unmount a root filesystem"),
+            Err(error) => tracing::warn!(%error, directory = %directory.display(), "failed to unmount a rootfs"),
         }
     }
     if let Err(error) = remove_tree(directory)
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, directory = %directory.display(), "cannot delete a root filesystem; the next start tries again");
+        tracing::warn!(%error, directory = %directory.display(), "failed to delete a rootfs; will retry at the next start");
     }
 }
 
-/// Whether no program of another Pod can be where this container is: over a Unix socket in a shared directory, or in a shared namespace, it
-/// could hand out a file of its root, or of that of another container of its Pod, which stays open after their end.
-pub fn is_secluded(sandbox: &SandboxSpec, spec: &ContainerSpec) -> bool {
-    sandbox.own_network && !sandbox.host_pid && !sandbox.host_ipc && spec.mounts.iter().all(|mount| mount.of_pod)
+/// Returns whether the container shares no namespace or directory with other Pods. Otherwise it
+/// could pass a rootfs fd over a Unix socket to a process that outlives the Pod.
+pub fn is_isolated(sandbox: &SandboxSpec, spec: &ContainerSpec) -> bool {
+    sandbox.own_network && !sandbox.host_pid && !sandbox.host_ipc && spec.mounts.iter().all(|mount| mount.pod_private)
 }
 
-/// Directories that the container's mounts need, sorted.
-fn places(spec: &ContainerSpec) -> Vec<String> {
+/// Returns the sorted directories that the container's mounts need.
+fn required_mount_points(spec: &ContainerSpec) -> Vec<String> {
     let is_directory = |mount: &&Mount| mount.sub_path.is_none() && mount.source.is_dir();
     let mounts = spec.mounts.iter().filter(is_directory).map(|mount| &mount.target);
-    let plain = |place: &&String| !Path::new(place).components().any(|part| part == Component::ParentDir);
-    let mut places: Vec<String> = mounts.chain(&spec.image_volumes).filter(plain).cloned().collect();
-    places.sort();
-    places
+    let is_safe = |mount_point: &&String| !Path::new(mount_point).components().any(|part| part == Component::ParentDir);
+    let mut mount_points: Vec<String> = mounts.chain(&spec.image_volumes).filter(is_safe).cloned().collect();
+    mount_points.sort();
+    mount_points
 }
 
-/// Whatever is written to an overlay changes one of these: what is in its upper directory already, or the work directory on the way there.
-/// Entries are listed anew each time: before Linux 6.13 the change times of a directory stand still for some milliseconds.
+/// Snapshots the upper and work directories. Any write to the overlay changes the result.
+///
+/// Entries are listed every time, because before Linux 6.13 directory ctimes have a granularity of
+/// several milliseconds.
 fn change_times(directory: &Path) -> io::Result<ChangeTimes> {
     if directory.join(VOLUMES).exists() {
         return Err(io::Error::other("a root with image volumes is never reused"));
     }
-    let mut found = Vec::new();
-    let mut waiting = vec![directory.join(UPPER), directory.join("work/work")];
-    while let Some(path) = waiting.pop() {
+    let mut entries = Vec::new();
+    let mut pending = vec![directory.join(UPPER), directory.join("work/work")];
+    while let Some(path) = pending.pop() {
         let metadata = fs::symlink_metadata(&path)?;
         if metadata.is_dir() && path.starts_with(directory.join(UPPER)) {
             for entry in fs::read_dir(&path)? {
-                waiting.push(entry?.path());
+                pending.push(entry?.path());
             }
         }
-        found.push((path, (metadata.ctime(), metadata.ctime_nsec()), (metadata.mode(), metadata.uid(), metadata.gid())));
-        if found.len() + waiting.len() > MAX_ENTRIES {
-            return Err(io::Error::other("a container has written a lot"));
+        entries.push((path, (metadata.ctime(), metadata.ctime_nsec()), (metadata.mode(), metadata.uid(), metadata.gid())));
+        if entries.len() + pending.len() > MAX_ENTRIES {
+            return Err(io::Error::other("too many entries in the upper directory"));
         }
     }
-    if found.iter().all(|(_, (_, nanoseconds), _)| *nanoseconds == 0) {
-        return Err(io::Error::other("this filesystem has only whole seconds"));
+    if entries.iter().all(|(_, (_, nanoseconds), _)| *nanoseconds == 0) {
+        return Err(io::Error::other("the filesystem has no sub-second timestamps"));
     }
-    found.sort();
-    Ok(found)
+    entries.sort();
+    Ok(entries)
 }
 
 #[cfg(test)]
@@ -346,16 +364,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_files_in_it_serves_nobody_again() {
+    fn rootfs_with_files_is_not_reusable() {
         let root = tempfile::tempdir().unwrap();
-        let at = |name: &str| root.path().join(name);
-        fs::create_dir_all(at("upper/var/run")).unwrap();
-        fs::create_dir_all(at("work/work")).unwrap();
-        assert!(!may_serve_again(root.path()), "its shim made it");
-        fs::create_dir(at(MOUNTED)).unwrap();
-        assert!(may_serve_again(root.path()));
-        fs::write(at("upper/var/run/file"), "").unwrap();
-        assert!(!may_serve_again(root.path()));
-        assert!(!may_serve_again(&at("gone")));
+        let path = |name: &str| root.path().join(name);
+        fs::create_dir_all(path("upper/var/run")).unwrap();
+        fs::create_dir_all(path("work/work")).unwrap();
+        assert!(!may_be_reusable(root.path()), "an unpooled rootfs is not reusable");
+        fs::create_dir(path(MOUNTED)).unwrap();
+        assert!(may_be_reusable(root.path()));
+        fs::write(path("upper/var/run/file"), "").unwrap();
+        assert!(!may_be_reusable(root.path()));
+        assert!(!may_be_reusable(&path("gone")));
     }
 }

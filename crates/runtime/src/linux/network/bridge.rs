@@ -1,67 +1,66 @@
-//! The bridge that all Pods of one root are behind.
-//!
-//! In: the Pods' network. Out: a bridge with its first address, up and forwarding; the same again if somebody has taken it away.
-//! Never: touches an interface of another root.
+//! Creates and repairs the bridge that connects the Pods of one data directory.
 
 use std::fs;
 
-use super::{BRIDGE_FILTERED, Network, Subnet, enable_forwarding, ignore_routers, link, netlink::Netlink, nft, pair_names, rules};
+use super::{BRIDGE_NF_SYSCTL, Network, Subnet, enable_forwarding, disable_accept_ra, link, netlink::Netlink, nft, list_veths, rules};
 use crate::{Error, bridge_netns, error::Context as _, forwarding::Forwarding};
 
 impl Network {
-    /// Out: its number. What is there of it stays.
-    pub(super) fn make_bridge(&self, subnet: Subnet) -> Result<u32, Error> {
+    /// Creates or completes the bridge and returns its interface index.
+    pub(super) fn create_bridge(&self, subnet: Subnet) -> Result<u32, Error> {
         let name = self.directories.bridge();
-        let step = || format!("make bridge {name}");
+        let step = || format!("create bridge {name}");
         let mut netlink = Netlink::open().context(step)?;
-        let was_there = netlink.index(&name).context(step)?.is_some();
+        let existed = netlink.index(&name).context(step)?.is_some();
         netlink.add_bridge(&name, self.directories.bridge_address()).context(step)?;
         let index = netlink.index(&name).context(step)?.ok_or_else(|| Error::Failed(format!("bridge {name} vanished")))?;
         netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
-        bridge_netns::on(|| {
-            ignore_routers(&name);
+        bridge_netns::run(|| {
+            disable_accept_ra(&name);
             Ok(())
         })
         .context(step)?;
         netlink.set_up(index).context(step)?;
         let table = self.directories.nft_table();
-        // Rules of an earlier process deliver until `forward` replaces them, all at once: Services must not fail whenever a server starts.
-        let delivers = if was_there { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
-        let place = rules::Place { table: &table, bridge: &name, subnet };
-        let installed = delivers.and_then(|there| if there { Ok(()) } else { nft::run(&rules::install(place, &Forwarding::default())) });
+        // Keep the previous run's rules until `forward` replaces them atomically, so that Services
+        // work during a restart.
+        let has_rules = if existed { nft::has_chain(&table, rules::LAST_CHAIN) } else { Ok(false) };
+        let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
+        let installed = has_rules.and_then(|present| if present { Ok(()) } else { nft::run(&rules::install(target, &Forwarding::default())) });
         match installed {
             Err(Error::Unsupported(text)) => tracing::warn!("{text}"),
             result => result?,
         }
         enable_forwarding()?;
-        if bridge_netns::is_apart() {
-            // Nobody else's packets pass there; without the module there is no such file.
-            let _ = bridge_netns::on(|| fs::write(BRIDGE_FILTERED, "0"));
+        if bridge_netns::is_separate() {
+            // The namespace carries only our traffic. The file is missing if `br_netfilter` is not
+            // loaded.
+            let _ = bridge_netns::run(|| fs::write(BRIDGE_NF_SYSCTL, "0"));
         }
         if let Some(network) = subnet.pod_network() {
-            bridge_netns::has(network.range);
+            bridge_netns::set_pod_range(network.range);
         }
         Ok(index)
     }
 
-    /// Undoes what others have done to the bridge, if there should be one.
+    /// Repairs external changes to the bridge, if one was created.
     pub(super) fn restore_bridge(&self) -> Result<(), Error> {
         let mut state = self.state();
-        let (Some(subnet), Some(known)) = (state.subnet, state.bridge) else { return Ok(()) };
+        let (Some(subnet), Some(index)) = (state.subnet, state.bridge) else { return Ok(()) };
         let name = self.directories.bridge();
         let step = || format!("restore bridge {name}");
         let mut netlink = Netlink::open().context(step)?;
-        if netlink.index(&name).context(step)? == Some(known) {
-            netlink.add_address(known, subnet.gateway(), subnet.prefix).context(step)?;
-            return netlink.set_up(known).context(step);
+        if netlink.index(&name).context(step)? == Some(index) {
+            netlink.add_address(index, subnet.gateway(), subnet.prefix).context(step)?;
+            return netlink.set_up(index).context(step);
         }
-        tracing::warn!("somebody has removed the bridge {name} of the Pod network; it is made anew");
-        let bridge = self.make_bridge(subnet)?;
-        for outer in pair_names(&self.directories)? {
-            match netlink.attach_to_bridge(&outer, bridge).and_then(|()| link::send_back(&outer, &mut netlink)) {
-                // Its Pod has just gone.
+        tracing::warn!("Pod network bridge {name} was removed externally; recreating it");
+        let bridge = self.create_bridge(subnet)?;
+        for host_veth in list_veths(&self.directories)? {
+            match netlink.attach_to_bridge(&host_veth, bridge).and_then(|()| link::enable_hairpin_if_needed(&host_veth, &mut netlink)) {
+                // The Pod was just removed.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
-                joined => joined.context(step)?,
+                result => result.context(step)?,
             }
         }
         state.bridge = Some(bridge);

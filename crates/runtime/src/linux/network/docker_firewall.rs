@@ -25,7 +25,7 @@ pub fn remove(bridge: &str) {
 
 fn sync(bridge: &str, matches: &[String]) {
     // A rootless bridge is in a network namespace of its own.
-    if bridge_netns::is_apart() {
+    if bridge_netns::is_separate() {
         return;
     }
     // Without a working iptables, Docker has not set a policy either.
@@ -33,8 +33,8 @@ fn sync(bridge: &str, matches: &[String]) {
     let is_blocked = ["-P FORWARD DROP", "-A FORWARD -j DOCKER-USER"].iter().all(|rule| chain.lines().any(|line| line == *rule));
     let suffix = format!(" -m comment --comment piecework-{bridge} -j ACCEPT");
     let present: BTreeSet<&str> = chain.lines().filter_map(|line| line.strip_prefix("-A FORWARD ")?.strip_suffix(&suffix)).collect();
-    let wanted: BTreeSet<&str> = matches.iter().map(String::as_str).filter(|_| is_blocked).collect();
-    for (operation, rules) in [("-A", wanted.difference(&present)), ("-D", present.difference(&wanted))] {
+    let desired: BTreeSet<&str> = matches.iter().map(String::as_str).filter(|_| is_blocked).collect();
+    for (operation, rules) in [("-A", desired.difference(&present)), ("-D", present.difference(&desired))] {
         for rule in rules {
             if let Err(error) = run_iptables(&format!("{operation} FORWARD {rule}{suffix}")) {
                 tracing::warn!(%error, operation, rule, "failed to update the FORWARD chain; Docker's DROP policy may block Pod traffic");

@@ -1,7 +1,7 @@
-//! A Pod's way to the bridge: a pair of interfaces, with an address and routes inside.
+//! Connects a Pod to the bridge with a veth pair and configures its address and routes.
 //!
-//! In: a thread in the Pod's network namespace, a reserved address. Out: the Pod reaches what it is for. Never: touches an interface that
-//! somebody else made; leaves an address in a namespace that waits for another Pod.
+//! Interfaces created by other software are left alone. A pooled namespace has no address while it
+//! is idle.
 
 use std::{
     fs::{self, File},
@@ -17,191 +17,205 @@ use nix::sched::{CloneFlags, setns};
 use tokio::time::Instant;
 
 use super::{
-    BRIDGE_FILTERED, LOOPBACK_INDEX, Network, ignore_routers,
+    BRIDGE_NF_SYSCTL, LOOPBACK_INDEX, Network, disable_accept_ra,
     netlink::{HardwareAddress, Netlink},
-    netns_pool::{self, Spare},
+    netns_pool::{self, PooledNetns},
 };
 use crate::{Error, bridge_netns, error::Context as _, forwarding::AddressRange};
 
-/// Prefix length of a network of one address.
+/// The prefix length of a single address.
 const HOST_PREFIX: u8 = 32;
 
-/// What a Pod has its pair for.
+/// The role of a Pod's veth pair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Link {
-    /// Everything: the Pod has no other network.
-    Whole,
-    /// Services, names and the API server; the Pod's own network was made by somebody else (CNI plugins).
+    /// The Pod's only network interface.
+    Primary,
+    /// A second interface for Services, DNS and the API server. CNI plugins provide the primary
+    /// one.
     Services,
 }
 
 impl Link {
-    /// The interface that the Pod sees.
+    /// Returns the interface name inside the Pod.
     fn interface(self) -> &'static str {
         match self {
-            Link::Whole => "eth0",
+            Link::Primary => "eth0",
             Link::Services => "services0",
         }
     }
 }
 
-/// A socket where the bridge is, to be used from a thread in a Pod's network namespace.
+/// A netlink socket in the bridge's namespace, for use by a thread in a Pod's namespace.
 pub struct HostNetlink(Netlink);
 
 impl HostNetlink {
-    /// Call it before the thread leaves.
+    /// Opens the socket. Call this before entering the Pod's namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be opened.
     pub fn open() -> Result<Self, Error> {
         Netlink::open().map(HostNetlink).context(|| "open netlink".into())
     }
 }
 
-/// Of the Pod's end. Whoever has talked to an earlier Pod of this address keeps its hardware address in mind for a while.
+/// Derives the Pod's MAC address from its IP, so that ARP caches stay valid when the IP is reused.
 fn hardware_address(address: Ipv4Addr) -> HardwareAddress {
     let [a, b, c, d] = address.octets();
     [0x0a, 0x58, a, b, c, d]
 }
 
-fn step(address: Ipv4Addr) -> impl Fn() -> String + Copy {
+fn error_context(address: Ipv4Addr) -> impl Fn() -> String + Copy {
     move || format!("set up the network of {address}")
 }
 
 impl Network {
-    /// Sets up the network namespace of the calling thread; `host_netlink` is in the host's. Idempotent.
+    /// Connects the calling thread's network namespace to the bridge. Idempotent.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bridge is missing or full, or a netlink request fails.
     pub fn attach(&self, link: Link, address: Ipv4Addr, host_netlink: &mut HostNetlink) -> Result<(), Error> {
-        let step = step(address);
+        let step = error_context(address);
         let mut netlink = Netlink::open_here().context(step)?;
         netlink.set_up(LOOPBACK_INDEX).context(step)?;
         let name = link.interface();
-        // Its own network is made once, with its namespace; asking would take the lock that all network changes share.
-        let known = if link == Link::Services { netlink.index(name).context(step)? } else { None };
-        let inner = match known {
-            Some(known) => known,
+        // The primary link is created once, with the namespace, so skip the lookup, which takes the
+        // RTNL lock.
+        let existing = if link == Link::Services { netlink.index(name).context(step)? } else { None };
+        let inner = match existing {
+            Some(existing) => existing,
             None => {
-                self.make_pair(link, address, host_netlink)?;
-                let made = netlink.index(name).context(step)?.ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
-                // Pods have IPv4. One that does nothing then sends nothing, and its namespace can serve again. Some machines have no IPv6.
-                let _ = netlink.disable_ipv6_link_local(made);
-                ignore_routers(name);
-                made
+                self.create_veth_pair(link, address, host_netlink)?;
+                let index = netlink.index(name).context(step)?.ok_or_else(|| Error::Failed(format!("interface {name} vanished")))?;
+                // Without IPv6 announcements, an idle Pod sends nothing and its namespace stays
+                // reusable. This fails on hosts without IPv6.
+                let _ = netlink.disable_ipv6_link_local(index);
+                disable_accept_ra(name);
+                index
             }
         };
         netlink.set_up(inner).context(step)?;
-        self.give_address(link, address, inner, &mut netlink)
+        self.configure_address(link, address, inner, &mut netlink)
     }
 
-    fn give_address(&self, link: Link, address: Ipv4Addr, inner: u32, netlink: &mut Netlink) -> Result<(), Error> {
+    fn configure_address(&self, link: Link, address: Ipv4Addr, inner: u32, netlink: &mut Netlink) -> Result<(), Error> {
         let (subnet, services) = {
             let state = self.state();
-            (state.subnet.ok_or_else(not_set_up)?, state.kept_free)
+            (state.subnet.ok_or_else(not_set_up)?, state.service_range)
         };
-        let step = step(address);
+        let step = error_context(address);
         netlink.add_address(inner, address, HOST_PREFIX).context(step)?;
         let gateway = subnet.gateway();
         let only_gateway = AddressRange::new(gateway, HOST_PREFIX);
         let destinations = match link {
-            Link::Whole => vec![AddressRange::EVERYTHING],
+            Link::Primary => vec![AddressRange::ALL],
             Link::Services => only_gateway.into_iter().chain(services).collect(),
         };
-        destinations.into_iter().try_for_each(|to| netlink.add_onlink_route(inner, to, gateway)).context(step)
+        destinations.into_iter().try_for_each(|destination| netlink.add_onlink_route(inner, destination, gateway)).context(step)
     }
 
-    /// One end at the bridge, the other in the calling thread's namespace.
-    fn make_pair(&self, link: Link, address: Ipv4Addr, host_netlink: &mut HostNetlink) -> Result<(), Error> {
+    /// Creates a veth pair between the bridge and the calling thread's namespace.
+    fn create_veth_pair(&self, link: Link, address: Ipv4Addr, host_netlink: &mut HostNetlink) -> Result<(), Error> {
         let bridge = self.state().bridge.ok_or_else(not_set_up)?;
-        let step = step(address);
-        let own = File::open("/proc/thread-self/ns/net").context(step)?;
+        let step = error_context(address);
+        let netns = File::open("/proc/thread-self/ns/net").context(step)?;
         let outer = match link {
-            // Several Pods may have it, one after the other.
-            Link::Whole => self.directories.veth_of_namespace(own.metadata().context(step)?.ino()),
+            // Named after the namespace because successive Pods may reuse it.
+            Link::Primary => self.directories.namespace_veth(netns.metadata().context(step)?.ino()),
             Link::Services => self.directories.veth(address),
         };
-        let add = |netlink: &mut Netlink| netlink.add_pair(&outer, bridge, link.interface(), hardware_address(address), own.as_raw_fd());
-        let mut made = add(&mut host_netlink.0);
-        if made.as_ref().is_err_and(|error: &io::Error| error.raw_os_error() == Some(libc::EEXIST)) {
-            // A leftover of a crash has the same name if it had the same address, or the same number.
+        let add = |netlink: &mut Netlink| netlink.add_pair(&outer, bridge, link.interface(), hardware_address(address), netns.as_raw_fd());
+        let mut result = add(&mut host_netlink.0);
+        if result.as_ref().is_err_and(|error: &io::Error| error.raw_os_error() == Some(libc::EEXIST)) {
+            // A crash left an interface with the same address or inode number in its name.
             host_netlink.0.delete(&outer).context(step)?;
-            made = add(&mut host_netlink.0);
+            result = add(&mut host_netlink.0);
         }
-        match made {
+        match result {
             Err(error) if error.raw_os_error() == Some(libc::EXFULL) => {
                 return Err(Error::Failed(format!(
-                    "bridge {} has no free port for {address}: a Linux bridge takes 1023, wait for Pods to end or use hostNetwork",
+                    "bridge {} has no free port for {address} (the limit is 1023): wait for Pods to finish or use hostNetwork",
                     self.directories.bridge()
                 )));
             }
             result => result.context(step)?,
         }
-        send_back(&outer, &mut host_netlink.0).context(step)
+        enable_hairpin_if_needed(&outer, &mut host_netlink.0).context(step)
     }
 
-    /// A network namespace that waits for a Pod, if there is one.
-    pub fn take_spare(&self, host_netlink: &mut HostNetlink) -> Option<Spare> {
-        let spare = self.spares.take()?;
-        // Perhaps packets pass the packet filter only since it was made.
+    /// Takes an idle network namespace from the pool, if there is one.
+    pub fn take_pooled(&self, host_netlink: &mut HostNetlink) -> Option<PooledNetns> {
+        let pooled = self.netns_pool.take()?;
+        // `br_netfilter` may have been enabled since the namespace was created.
         let ready =
-            spare.namespace.metadata().and_then(|file| send_back(&self.directories.veth_of_namespace(file.ino()), &mut host_netlink.0));
-        ready.inspect_err(|error| tracing::debug!(%error, "a network namespace has lost its interface")).ok().map(|()| spare)
+            pooled.namespace.metadata().and_then(|file| enable_hairpin_if_needed(&self.directories.namespace_veth(file.ino()), &mut host_netlink.0));
+        ready.inspect_err(|error| tracing::debug!(%error, "discarding a pooled network namespace whose interface is missing")).ok().map(|()| pooled)
     }
 
-    /// Brings the calling thread into a spare network namespace, which gets this address; returns when it was made. `None`: it does not
-    /// work any more, and the thread needs another one.
-    pub fn move_in(&self, spare: &Spare, address: Ipv4Addr) -> Option<Instant> {
-        match self.enter(spare, address) {
-            Ok(()) => Some(spare.made),
+    /// Moves the calling thread into a pooled namespace and assigns `address`. Returns the
+    /// namespace's creation time, or `None` if it is unusable.
+    pub fn enter_pooled(&self, pooled: &PooledNetns, address: Ipv4Addr) -> Option<Instant> {
+        match self.enter(pooled, address) {
+            Ok(()) => Some(pooled.created_at),
             Err(error) => {
-                tracing::debug!(%error, "a network namespace does not serve again");
+                tracing::debug!(%error, "failed to reuse a network namespace");
                 None
             }
         }
     }
 
-    fn enter(&self, spare: &Spare, address: Ipv4Addr) -> Result<(), Error> {
-        let step = step(address);
-        setns(spare.namespace.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
+    fn enter(&self, pooled: &PooledNetns, address: Ipv4Addr) -> Result<(), Error> {
+        let step = error_context(address);
+        setns(pooled.namespace.as_fd(), CloneFlags::CLONE_NEWNET).context(step)?;
         let mut netlink = Netlink::open_here().context(step)?;
-        let inner = own_interface(&mut netlink).context(step)?;
+        let inner = pod_interface(&mut netlink).context(step)?;
         netlink.set_hardware_address(inner, hardware_address(address)).context(step)?;
-        self.give_address(Link::Whole, address, inner, &mut netlink)
+        self.configure_address(Link::Primary, address, inner, &mut netlink)
     }
 
-    /// Keeps the network namespace of a Pod that has ended for another one, if nobody has used it. Before its address is free. Blocks.
-    pub fn move_out(&self, spare: Spare, address: Ipv4Addr) {
-        let untouched = bridge_netns::within(&spare.namespace, || {
+    /// Returns a finished Pod's namespace to the pool if it was never used. Call this before
+    /// releasing the address. Blocking.
+    pub fn recycle(&self, pooled: PooledNetns, address: Ipv4Addr) {
+        let untouched = bridge_netns::run_in(&pooled.namespace, || {
             let mut netlink = Netlink::open_here()?;
             let read = |name: &str| fs::read_to_string(format!("/proc/thread-self/net/{name}"));
-            // The kernel may still be sending what the Pod wrote last.
-            if !netns_pool::is_silent(&read("dev")?) {
+            // Keep the address, since the kernel may still be sending the Pod's last data.
+            if !netns_pool::has_sent_nothing(&read("dev")?) {
                 return Ok(false);
             }
-            let inner = own_interface(&mut netlink)?;
-            // From now on nobody gets an answer from it, so that what it has sent stays as it is.
+            let inner = pod_interface(&mut netlink)?;
+            // Without an address it sends no replies, so the transmit counters are now stable.
             netlink.delete_address(inner, address, HOST_PREFIX)?;
             Ok(netns_pool::is_untouched(&read("dev")?, &read("protocols")?))
         });
-        let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "a network namespace does not serve again"));
+        let untouched = untouched.inspect_err(|error| tracing::debug!(%address, %error, "failed to recycle a network namespace"));
         if untouched.unwrap_or(false) {
-            self.spares.keep(spare);
-        } else if let Ok(file) = spare.namespace.metadata() {
-            self.leave_behind(address, file.ino());
+            self.netns_pool.put(pooled);
+        } else if let Ok(file) = pooled.namespace.metadata() {
+            self.track_lingering(address, file.ino());
         }
     }
 
-    /// Notes that the network namespace of this number keeps the address. A connection that is not closed yet holds it for minutes. Call
-    /// it while something else holds it: afterwards the number may be another one's.
-    pub fn leave_behind(&self, address: Ipv4Addr, namespace: u64) {
-        let outer = self.directories.veth_of_namespace(namespace);
+    /// Records that the namespace with this inode number still has `address`. An open connection
+    /// can keep it alive for minutes.
+    ///
+    /// Call this while the namespace is pinned, because inode numbers are reused.
+    pub fn track_lingering(&self, address: Ipv4Addr, namespace: u64) {
+        let outer = self.directories.namespace_veth(namespace);
         if let Ok(Some(index)) = Netlink::open().and_then(|mut netlink| netlink.index(&outer)) {
-            self.state().left_behind.insert(address, (outer, index));
+            self.state().lingering.insert(address, (outer, index));
         }
     }
 
-    /// Before another Pod gets the address: two would answer for it.
-    pub(super) fn take_back(&self, address: Ipv4Addr) {
-        let Some((outer, index)) = self.state().left_behind.remove(&address) else { return };
-        // Mostly it is gone, and its name or its number may be another one's.
+    /// Deletes any lingering interface with `address`, so that two namespaces never respond to it.
+    pub(super) fn delete_lingering(&self, address: Ipv4Addr) {
+        let Some((outer, index)) = self.state().lingering.remove(&address) else { return };
+        // It is usually gone already, and its name or index may have been reused.
         let delete = |mut netlink: Netlink| if netlink.index(&outer)? == Some(index) { netlink.delete_by_index(index) } else { Ok(()) };
         if let Err(error) = Netlink::open().and_then(delete) {
-            tracing::warn!(%address, %error, "the last Pod of this address may still answer for it");
+            tracing::warn!(%address, %error, "failed to delete the previous Pod's interface; it may still respond to this address");
         }
     }
 }
@@ -210,15 +224,15 @@ fn not_set_up() -> Error {
     Error::Failed("the Pod network is not set up".into())
 }
 
-/// The Pod's end of the pair, in the namespace of this socket.
-fn own_interface(netlink: &mut Netlink) -> io::Result<u32> {
-    netlink.index(Link::Whole.interface())?.ok_or_else(|| io::ErrorKind::NotFound.into())
+/// Returns the index of the Pod's end of the veth pair.
+fn pod_interface(netlink: &mut Netlink) -> io::Result<u32> {
+    netlink.index(Link::Primary.interface())?.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// While packets within bridges pass the packet filter, the bridge itself translates addresses, and has to send a Pod's packets back to
-/// where they came from when the Pod meets itself behind a Service.
-pub(super) fn send_back(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
-    if !bridge_netns::is_apart() && fs::read(BRIDGE_FILTERED).is_ok_and(|value| value.starts_with(b"1")) {
+/// Enables hairpin mode if `br_netfilter` is active. The bridge then performs DNAT itself, and must
+/// return packets to their source port when a Pod reaches itself through a Service.
+pub(super) fn enable_hairpin_if_needed(outer: &str, host_netlink: &mut Netlink) -> io::Result<()> {
+    if !bridge_netns::is_separate() && fs::read(BRIDGE_NF_SYSCTL).is_ok_and(|value| value.starts_with(b"1")) {
         host_netlink.enable_hairpin(outer)?;
     }
     Ok(())

@@ -1,12 +1,12 @@
-//! Network namespaces that serve one Pod after the other: one whose Pod has sent nothing waits for the next Pod, with its pair of
-//! interfaces.
+//! A pool of network namespaces, with their veth pairs, that are reused across Pods.
 //!
-//! In: Pods that come and go. Out: a namespace for a new one, in which the last one has left nothing but counters of what it was sent.
-//! Never: keeps one from which anything was ever sent, on its loopback neither, or in which a socket is open; one that a container could
-//! change, or that somebody outside its Pod may still hold; one after this process: only its descriptors hold those that wait.
+//! Creating and destroying one costs 3 ms of CPU time, much of it under the RTNL lock. Reuse costs
+//! a tenth of that.
 //!
-//! Making a namespace and its interfaces takes 3 ms of processor time, half of it when the kernel removes them, and much of it under the
-//! lock that all network changes share. Using one again takes a tenth of that.
+//! A namespace is reused only if it has sent nothing (even on loopback), has no open sockets, could
+//! not be reconfigured by its containers and cannot be held from outside its Pod. Only the receive
+//! counters carry over. Idle namespaces are held by file descriptors, so they disappear with this
+//! process.
 
 use std::{
     collections::BTreeMap,
@@ -20,116 +20,121 @@ use tokio::time::Instant;
 
 use crate::{ContainerSpec, SandboxSpec, Seccomp, linux::containers::rootfs_pool};
 
-/// How long a network namespace is kept that no Pod takes.
-const IDLE: Duration = Duration::from_secs(5);
-/// Network namespaces that wait for a Pod; more are not kept.
+/// How long an idle namespace is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of idle namespaces.
 const MAX_IDLE: usize = 32;
-/// How old a network namespace may be when its Pod ends and still be kept: what it took over from the machine's settings may have changed.
+/// Older namespaces are not reused, because the sysctls that they inherited from the host may be
+/// stale.
 const MAX_AGE: Duration = Duration::from_secs(60);
 
-/// A network namespace that may serve another Pod.
-pub struct Spare {
+/// A reusable network namespace.
+pub struct PooledNetns {
     pub namespace: File,
-    pub made: Instant,
+    pub created_at: Instant,
 }
 
-/// The network namespaces of one runtime that can serve again.
+/// A runtime's reusable network namespaces.
 #[derive(Default)]
-pub struct Spares {
+pub struct NetnsPool {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// When they were made, by sandbox. Only those that nobody could have changed so far.
+    /// Creation times of the namespaces in use that are still eligible for reuse, by sandbox ID.
     used: BTreeMap<String, Instant>,
-    /// Since when they wait.
-    idle: Vec<(Instant, Spare)>,
+    /// Idle namespaces and when they became idle.
+    idle: Vec<(Instant, PooledNetns)>,
 }
 
-impl Spares {
+impl NetnsPool {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One that waits, if any does.
-    pub fn take(&self) -> Option<Spare> {
-        self.state().idle.pop().map(|(_, spare)| spare)
+    /// Takes an idle namespace, if there is one.
+    pub fn take(&self) -> Option<PooledNetns> {
+        self.state().idle.pop().map(|(_, netns)| netns)
     }
 
-    /// A sandbox has a network namespace that was made at that time.
-    pub fn lend(&self, sandbox: &SandboxSpec, made: Instant) {
-        if is_ordinary(sandbox) {
-            self.state().used.insert(sandbox.id.clone(), made);
+    /// Tracks a sandbox's namespace if it is eligible for reuse.
+    pub fn register(&self, sandbox: &SandboxSpec, created_at: Instant) {
+        if sandbox_allows_reuse(sandbox) {
+            self.state().used.insert(sandbox.id.clone(), created_at);
         }
     }
 
-    /// A container is about to run in a sandbox.
-    pub fn serve(&self, sandbox: &SandboxSpec, container: &ContainerSpec) {
-        if !is_harmless(sandbox, container) {
-            self.give_up(&sandbox.id);
+    /// Disqualifies the namespace if a container that is about to start could modify it.
+    pub fn check_container(&self, sandbox: &SandboxSpec, container: &ContainerSpec) {
+        if !container_allows_reuse(sandbox, container) {
+            self.disqualify(&sandbox.id);
         }
     }
 
-    /// The sandbox's network namespace will serve no other.
-    pub fn give_up(&self, sandbox: &str) {
+    /// Excludes the sandbox's namespace from reuse.
+    pub fn disqualify(&self, sandbox: &str) {
         self.state().used.remove(sandbox);
     }
 
-    /// The network namespace of a sandbox that has ended with all its processes, if it may serve again. `pin`: the file behind which it is.
-    pub fn ended(&self, sandbox: &str, pin: &Path) -> Option<Spare> {
-        let made = self.state().used.remove(sandbox).filter(|made| made.elapsed() < MAX_AGE)?;
-        Some(Spare { namespace: File::open(pin).ok()?, made })
+    /// Opens the namespace at `pin` if it is eligible for reuse. The sandbox's processes must have
+    /// exited.
+    pub fn reclaim(&self, sandbox: &str, pin: &Path) -> Option<PooledNetns> {
+        let created_at = self.state().used.remove(sandbox).filter(|created_at| created_at.elapsed() < MAX_AGE)?;
+        Some(PooledNetns { namespace: File::open(pin).ok()?, created_at })
     }
 
-    /// Keeps one for the next Pod, for a while.
-    pub fn keep(self: &Arc<Self>, spare: Spare) {
+    /// Adds a namespace to the pool for up to `IDLE_TIMEOUT`.
+    pub fn put(self: &Arc<Self>, netns: PooledNetns) {
         let mut state = self.state();
         if state.idle.len() >= MAX_IDLE {
             return;
         }
-        state.idle.push((Instant::now(), spare));
+        state.idle.push((Instant::now(), netns));
         drop(state);
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let spares = self.clone();
+        let pool = self.clone();
         runtime.spawn(async move {
-            tokio::time::sleep(IDLE).await;
-            spares.state().idle.retain(|(since, _)| since.elapsed() < IDLE);
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            pool.state().idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
         });
     }
 
-    /// Lets go of all that wait; the kernel removes them.
+    /// Closes all idle namespaces, so that the kernel destroys them.
     pub fn discard_idle(&self) {
         self.state().idle.clear();
     }
 }
 
-/// Whether the network namespace of such a sandbox is like every other, and out of reach for other Pods.
-fn is_ordinary(sandbox: &SandboxSpec) -> bool {
+/// Returns whether the sandbox's namespace has default settings and is inaccessible to other Pods.
+fn sandbox_allows_reuse(sandbox: &SandboxSpec) -> bool {
     sandbox.own_network && !sandbox.host_pid && !sandbox.host_ipc && !sandbox.privileged && sandbox.sysctls.is_empty()
 }
 
-/// Whether a container cannot change its network namespace, nor hand a socket in it to another Pod: it has no right that not all have.
-fn is_harmless(sandbox: &SandboxSpec, container: &ContainerSpec) -> bool {
+/// Returns whether the container has only default privileges, so that it can neither modify the
+/// namespace nor pass a socket to another Pod.
+fn container_allows_reuse(sandbox: &SandboxSpec, container: &ContainerSpec) -> bool {
     let security = &container.security;
-    rootfs_pool::is_secluded(sandbox, container)
+    rootfs_pool::is_isolated(sandbox, container)
         && !security.privileged
         && !security.unmasked_proc
         && security.add_capabilities.is_empty()
         && security.seccomp == Seccomp::RuntimeDefault
 }
 
-/// Whether nothing was ever sent in a network namespace, and no socket is open in it but the caller's one for netlink. (Closing that would
-/// not do: a child that is being started may have a copy.) `devices`, `protocols`: its `/proc/net/dev` and `/proc/net/protocols`.
+/// Returns whether a namespace has sent nothing and has no sockets except the caller's netlink
+/// socket, given its `/proc/net/dev` and `/proc/net/protocols`.
+///
+/// Closing that socket first would be unreliable, because a child being spawned may hold a copy.
 pub fn is_untouched(devices: &str, protocols: &str) -> bool {
-    // Below one line of headings: a name, the size of a socket, how many there are.
+    // One header line, then: protocol, socket size, socket count.
     let is_unused = |line: &str| line.split_whitespace().nth(2) == Some(if line.starts_with("NETLINK ") { "1" } else { "0" });
-    is_silent(devices) && protocols.lines().skip(1).all(is_unused)
+    has_sent_nothing(devices) && protocols.lines().skip(1).all(is_unused)
 }
 
-/// The first half of that.
-pub fn is_silent(devices: &str) -> bool {
-    // Below two lines of headings: a name, eight numbers of what came in, eight of what went out or should have.
+/// Returns whether all transmit counters in `/proc/net/dev` are zero.
+pub fn has_sent_nothing(devices: &str) -> bool {
+    // Two header lines, then: name, eight receive counters, eight transmit counters.
     let sent_nothing = |counts: &str| counts.split_whitespace().skip(8).all(|count| count == "0");
     devices.lines().skip(2).all(|line| line.split_once(':').is_some_and(|(_, counts)| sent_nothing(counts)))
 }
@@ -141,86 +146,86 @@ mod tests {
     use crate::Mount;
 
     #[test]
-    fn only_what_nobody_could_change_serves_again() {
+    fn reuses_only_unmodifiable_namespaces() {
         type Change = fn(&mut SandboxSpec, &mut ContainerSpec);
         let sandbox = SandboxSpec { id: "p".into(), own_network: true, ..SandboxSpec::default() };
         let rows: [(&str, Change, bool); 16] = [
-            ("nothing special", |_, _| {}, true),
-            ("fewer rights", |_, container| container.security.drop_capabilities = vec!["ALL".into()], true),
+            ("defaults", |_, _| {}, true),
+            ("dropped capabilities", |_, container| container.security.drop_capabilities = vec!["ALL".into()], true),
             ("shared processes", |sandbox, _| sandbox.share_processes = true, true),
-            ("a volume of the Pod", |_, container| container.mounts = vec![Mount { of_pod: true, ..Mount::default() }], true),
-            ("a directory of the machine", |_, container| container.mounts = vec![Mount::default()], false),
-            ("the machine's network", |sandbox, _| sandbox.own_network = false, false),
-            ("the machine's processes", |sandbox, _| sandbox.host_pid = true, false),
-            ("the machine's IPC", |sandbox, _| sandbox.host_ipc = true, false),
+            ("a volume of the Pod", |_, container| container.mounts = vec![Mount { pod_private: true, ..Mount::default() }], true),
+            ("hostPath", |_, container| container.mounts = vec![Mount::default()], false),
+            ("hostNetwork", |sandbox, _| sandbox.own_network = false, false),
+            ("hostPID", |sandbox, _| sandbox.host_pid = true, false),
+            ("hostIPC", |sandbox, _| sandbox.host_ipc = true, false),
             ("a privileged Pod", |sandbox, _| sandbox.privileged = true, false),
-            ("a kernel parameter", |sandbox, _| sandbox.sysctls = vec![("net.ipv4.ip_forward".into(), "1".into())], false),
+            ("a sysctl", |sandbox, _| sandbox.sysctls = vec![("net.ipv4.ip_forward".into(), "1".into())], false),
             ("a privileged container", |_, container| container.security.privileged = true, false),
-            ("all of /proc", |_, container| container.security.unmasked_proc = true, false),
+            ("unmasked /proc", |_, container| container.security.unmasked_proc = true, false),
             ("NET_ADMIN", |_, container| container.security.add_capabilities = vec!["NET_ADMIN".into()], false),
             ("ALL", |_, container| container.security.add_capabilities = vec!["all".into()], false),
-            ("no filter", |_, container| container.security.seccomp = Seccomp::Unconfined, false),
-            ("another filter", |_, container| container.security.seccomp = Seccomp::Localhost("/f".into()), false),
+            ("unconfined seccomp", |_, container| container.security.seccomp = Seccomp::Unconfined, false),
+            ("custom seccomp profile", |_, container| container.security.seccomp = Seccomp::Localhost("/f".into()), false),
         ];
         let pin = tempfile::NamedTempFile::new().unwrap();
-        for (what, change, expected) in rows {
+        for (label, change, expected) in rows {
             let (mut sandbox, mut container) = (sandbox.clone(), ContainerSpec::default());
             change(&mut sandbox, &mut container);
-            let spares = Spares::default();
-            spares.lend(&sandbox, Instant::now());
-            spares.serve(&sandbox, &container);
-            // An ordinary one after it makes up for nothing.
-            spares.serve(&sandbox, &ContainerSpec::default());
-            assert_eq!(spares.ended("p", pin.path()).is_some(), expected, "{what}");
-            assert!(spares.ended("p", pin.path()).is_none(), "{what}: once");
+            let pool = NetnsPool::default();
+            pool.register(&sandbox, Instant::now());
+            pool.check_container(&sandbox, &container);
+            // A later default container does not restore eligibility.
+            pool.check_container(&sandbox, &ContainerSpec::default());
+            assert_eq!(pool.reclaim("p", pin.path()).is_some(), expected, "{label}");
+            assert!(pool.reclaim("p", pin.path()).is_none(), "{label}: reclaimed twice");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn none_waits_for_long_or_becomes_old() {
+    async fn enforces_idle_timeout_age_and_capacity() {
         let pin = tempfile::NamedTempFile::new().unwrap();
         let sandbox = SandboxSpec { id: "p".into(), own_network: true, ..SandboxSpec::default() };
-        let spares = Arc::new(Spares::default());
-        let made = Instant::now();
-        spares.lend(&sandbox, made);
-        spares.keep(spares.ended("p", pin.path()).unwrap());
-        let spare = spares.take().unwrap();
-        assert!(spare.made == made && spares.take().is_none());
-        tokio::time::sleep(IDLE / 2).await;
-        spares.keep(spare);
-        // The end of its first wait is not that of its second.
-        tokio::time::sleep(IDLE * 3 / 4).await;
-        assert_eq!(spares.state().idle.len(), 1);
-        tokio::time::sleep(IDLE).await;
-        assert!(spares.take().is_none());
+        let pool = Arc::new(NetnsPool::default());
+        let created_at = Instant::now();
+        pool.register(&sandbox, created_at);
+        pool.put(pool.reclaim("p", pin.path()).unwrap());
+        let netns = pool.take().unwrap();
+        assert!(netns.created_at == created_at && pool.take().is_none());
+        tokio::time::sleep(IDLE_TIMEOUT / 2).await;
+        pool.put(netns);
+        // The first timer must not end the second idle period.
+        tokio::time::sleep(IDLE_TIMEOUT * 3 / 4).await;
+        assert_eq!(pool.state().idle.len(), 1);
+        tokio::time::sleep(IDLE_TIMEOUT).await;
+        assert!(pool.take().is_none());
         tokio::time::sleep(MAX_AGE).await;
-        spares.lend(&sandbox, made);
-        assert!(spares.ended("p", pin.path()).is_none());
-        (0..=MAX_IDLE).for_each(|_| spares.keep(Spare { namespace: pin.reopen().unwrap(), made }));
-        assert_eq!(spares.state().idle.len(), MAX_IDLE);
-        spares.discard_idle();
-        assert!(spares.take().is_none());
+        pool.register(&sandbox, created_at);
+        assert!(pool.reclaim("p", pin.path()).is_none());
+        (0..=MAX_IDLE).for_each(|_| pool.put(PooledNetns { namespace: pin.reopen().unwrap(), created_at }));
+        assert_eq!(pool.state().idle.len(), MAX_IDLE);
+        pool.discard_idle();
+        assert!(pool.take().is_none());
     }
 
     #[test]
-    fn whatever_was_sent_shows() {
-        let devices = |loopback: &str, own: &str| {
+    fn detects_traffic_and_open_sockets() {
+        let devices = |loopback: &str, eth0: &str| {
             let head = "Inter-|   Receive     |  Transmit\n face |bytes    packets errs\n";
-            format!("{head}    lo: 0 0 0 0 0 0 0 0 {loopback}\n  eth0:    2478      29    0    0    0     0          0         4 {own}\n")
+            format!("{head}    lo: 0 0 0 0 0 0 0 0 {loopback}\n  eth0:    2478      29    0    0    0     0          0         4 {eth0}\n")
         };
         let protocols = |(unix, netlink): (u32, u32)| {
             format!("protocol  size sockets  memory\nUNIX   1152   {unix}   -1   NI\nNETLINK   1104   {netlink}   -1   NI\n")
         };
-        let (none, some, lost) = ("0 0 0 0 0 0 0 0", "42 1 0 0 0 0 0 0", "0 0 0 1 0 0 0 0");
-        for (loopback, own, sockets, expected) in [
+        let (none, some, dropped) = ("0 0 0 0 0 0 0 0", "42 1 0 0 0 0 0 0", "0 0 0 1 0 0 0 0");
+        for (loopback, eth0, sockets, expected) in [
             (none, none, (0, 1), true),
             (none, some, (0, 1), false),
             (some, none, (0, 1), false),
-            (none, lost, (0, 1), false),
+            (none, dropped, (0, 1), false),
             (none, none, (1, 1), false),
             (none, none, (0, 2), false),
         ] {
-            assert_eq!(is_untouched(&devices(loopback, own), &protocols(sockets)), expected, "{loopback}, {own}, {sockets:?}");
+            assert_eq!(is_untouched(&devices(loopback, eth0), &protocols(sockets)), expected, "{loopback}, {eth0}, {sockets:?}");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! Runs `nft`.
+//! Runs `nft` scripts atomically.
 //!
-//! In: a script. Out: all of it in force, or nothing.
-//! Never: stops Pods from starting because `nft` is not installed (`Error::Unsupported` says what they lack).
+//! A missing `nft` is reported as `Error::Unsupported`, so that callers can still start Pods.
 
 use std::{
     io::Write,
@@ -11,16 +10,24 @@ use std::{
 
 use crate::{Error, bridge_netns};
 
-/// Found through `PATH`, or where only administrators look.
+/// Looked up in `PATH` and `SBIN_PATH`.
 const PROGRAM: &str = "nft";
-const ADMINISTRATORS_PATH: &str = "/usr/sbin:/sbin";
+const SBIN_PATH: &str = "/usr/sbin:/sbin";
 
 /// Applies a script in one transaction.
+///
+/// # Errors
+///
+/// Fails if `nft` cannot be run or rejects the script.
 pub fn run(script: &str) -> Result<(), Error> {
-    nft(PROGRAM, script)
+    run_with(PROGRAM, script)
 }
 
-/// Whether the table has this chain.
+/// Returns whether the table has this chain.
+///
+/// # Errors
+///
+/// Fails if `nft` cannot be run.
 pub fn has_chain(table: &str, chain: &str) -> Result<bool, Error> {
     match run(&format!("list chain ip {table} {chain}\n")) {
         Err(Error::Failed(_)) => Ok(false),
@@ -28,7 +35,11 @@ pub fn has_chain(table: &str, chain: &str) -> Result<bool, Error> {
     }
 }
 
-/// Removes the table; fine if it is not there.
+/// Removes the table if it exists.
+///
+/// # Errors
+///
+/// Fails if `nft` is installed but fails.
 pub fn remove(table: &str) -> Result<(), Error> {
     match run(&format!("add table ip {table}\ndelete table ip {table}\n")) {
         Err(Error::Unsupported(_)) => Ok(()),
@@ -36,22 +47,22 @@ pub fn remove(table: &str) -> Result<(), Error> {
     }
 }
 
-/// Where programs that change networks are found.
+/// Returns the `PATH` for network tools.
 pub fn search_path() -> String {
-    format!("{}:{ADMINISTRATORS_PATH}", std::env::var("PATH").unwrap_or_default())
+    format!("{}:{SBIN_PATH}", std::env::var("PATH").unwrap_or_default())
 }
 
-fn nft(program: &str, script: &str) -> Result<(), Error> {
+fn run_with(program: &str, script: &str) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(["-f", "-"]).env("PATH", search_path()).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    // A Ctrl-C is for this program, which may just be taking its network down.
+    // Use a separate process group, so that Ctrl-C does not interrupt network teardown.
     command.process_group(0);
     let start = || command.spawn();
-    let child = bridge_netns::on(start);
+    let child = bridge_netns::run(start);
     let mut child = match child {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return Err(Error::Unsupported(
-                "nft is not installed, so Pods reach this host and each other, but no Service and nothing beyond: install the package `nftables`".into(),
+                "nft is not installed, so Pods cannot reach Services or external networks: install the package `nftables`".into(),
             ));
         }
         Err(source) => return Err(Error::Io { context: "start nft".into(), source }),
@@ -66,7 +77,8 @@ fn nft(program: &str, script: &str) -> Result<(), Error> {
         Ok(())
     } else {
         let text = String::from_utf8_lossy(&output.stderr);
-        // The second line is the rule, which tells what a kernel lacks; "No such file or directory" does not.
+        // Include the second line, the failing rule. "No such file or directory" alone does not
+        // reveal which kernel feature is missing.
         let first: Vec<&str> = text.lines().take(2).map(str::trim).collect();
         Err(Error::Failed(format!("nft: {}", if first.is_empty() { "failed without a message".into() } else { first.join(": ") })))
     }
@@ -77,8 +89,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_nft_the_text_says_what_to_install() {
-        match nft("/nonexistent/nft", "") {
+    fn missing_nft_error_names_the_package() {
+        match run_with("/nonexistent/nft", "") {
             Err(Error::Unsupported(text)) => assert!(text.contains("install the package `nftables`"), "{text}"),
             other => panic!("{other:?}"),
         }

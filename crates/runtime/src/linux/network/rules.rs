@@ -1,8 +1,7 @@
-//! The packet filter's rules of one runtime root, as text for `nft -f`: one table, changed in one transaction. Pure.
+//! Generates the `nft -f` scripts that maintain a data directory's nftables table.
 //!
-//! In: the Pod network, what is to be delivered, what was there before. Out: a script; empty when nothing differs.
-//! Never: a word about a table of someone else. Everything from Pods is told by the bridge it came through, so that other servers on the
-//! machine, which may use the same virtual addresses, are not disturbed.
+//! Each script is one transaction on that table only. Pod traffic is matched by its bridge, so
+//! several servers on a host can use the same Service IPs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,34 +10,39 @@ use std::{
 };
 
 use super::subnet::Subnet;
-use crate::forwarding::{Forwarding, HostPort, OnlyHere, Protocol, Virtual};
+use crate::forwarding::{Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress};
 
-/// Where the rules apply.
+/// The table, bridge and subnet that the rules apply to.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct RuleTarget<'a> {
     pub table: &'a str,
     pub bridge: &'a str,
     pub subnet: Subnet,
 }
 
-/// Clients that each endpoint of a Service with session affinity knows. More are served too, each time by any endpoint. (A Pod can make
-/// addresses up, and the kernel's memory is everybody's.)
-const STICKY_CLIENTS: usize = 4096;
+/// Session affinity entries per endpoint. Further clients get a random endpoint. The limit protects
+/// kernel memory from Pods that spoof addresses.
+const MAX_AFFINITY_CLIENTS: usize = 4096;
 
-/// The chain that `install` makes last.
+/// The last chain that `install` creates.
 pub const LAST_CHAIN: &str = "redirects";
 
-/// Makes the table anew, whether or not it is there.
-pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
-    let Place { table, bridge, subnet } = place;
+/// Returns a script that creates or replaces the table.
+pub fn install(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
+    let RuleTarget { table, bridge, subnet } = target;
     let (network, gateway) = (format!("{}/{}", subnet.network, subnet.prefix), subnet.gateway());
-    // Adding before deleting makes the deletion succeed whether or not the table was there. Names are served on the bridge's address, also
-    // while a Pod has port 53 of the machine. A Pod's packets to another Pod come here first, by its routes, so that the answers of
-    // Services find their way back; the kernel would tell Pods of a shorter way, which they must not take. Who comes to a node port and is
-    // sent on to another machine has to look as if he came from this one, or the answers would take another way. What is for Pods of this
-    // machine only, and finds none, is dropped late: another agent on the machine may have led it to a Pod of its own. Pods do not see that
-    // the way out takes smaller packets than the bridge (clouds, VPNs), so `segments` tells their peers. Some networks drop what is too
-    // large without a word, and then every long answer would stop.
+    // Notes on the rules:
+    //
+    // - The table is added first so that the deletion always succeeds.
+    // - DNS on the bridge address takes precedence over a host port 53.
+    // - Pod-to-Pod traffic is routed through the host to reverse Service DNAT, so ICMP redirects to
+    //   the direct path are dropped.
+    // - Node port traffic sent on to another node is masqueraded, so that replies return through
+    //   this one.
+    // - Local-only traffic without endpoints is dropped after NAT, because another agent on the
+    //   host may have an endpoint for it.
+    // - `segments` clamps the TCP MSS. The uplink's MTU may be below the bridge's (clouds, VPNs),
+    //   and some networks silently drop oversized packets.
     let base = format!(
         "add table ip {table}\n\
          delete table ip {table}\n\
@@ -81,37 +85,37 @@ pub fn install(place: Place<'_>, forwarding: &Forwarding) -> String {
          add chain ip {table} {LAST_CHAIN} {{ type filter hook output priority 0; policy accept; }}\n\
          add rule ip {table} {LAST_CHAIN} oifname \"{bridge}\" icmp type redirect drop\n"
     );
-    base + &update(place, &Forwarding::default(), forwarding)
+    base + &update(target, &Forwarding::default(), forwarding)
 }
 
-/// Changes the table from `old` to `new`.
-pub fn update(place: Place<'_>, old: &Forwarding, new: &Forwarding) -> String {
-    let mut script = Script { table: place.table, text: String::new() };
-    if old.virtual_range != new.virtual_range {
-        script.line(format_args!("flush chain ip {} refused", place.table));
-        if let Some(range) = new.virtual_range {
-            let from = format!("add rule ip {} refused iifname \"{}\" ip daddr {range}", place.table, place.bridge);
-            script.line(format_args!("{from} meta l4proto tcp reject with tcp reset"));
-            script.line(format_args!("{from} reject with icmp type port-unreachable"));
+/// Returns a script that changes the table from `old` to `new`. It is empty if nothing differs.
+pub fn update(target: RuleTarget<'_>, old: &Forwarding, new: &Forwarding) -> String {
+    let mut script = Script { table: target.table, text: String::new() };
+    if old.service_range != new.service_range {
+        script.line(format_args!("flush chain ip {} refused", target.table));
+        if let Some(range) = new.service_range {
+            let prefix = format!("add rule ip {} refused iifname \"{}\" ip daddr {range}", target.table, target.bridge);
+            script.line(format_args!("{prefix} meta l4proto tcp reject with tcp reset"));
+            script.line(format_args!("{prefix} reject with icmp type port-unreachable"));
         }
     }
-    // Before the chains that they lead to go, and after those are there.
+    // Delete verdicts before their target chains, and add them after.
     let (old_verdicts, new_verdicts) = (verdicts(old), verdicts(new));
     script.change_verdicts("delete", &old_verdicts, &new_verdicts);
-    let (before, after) = (choices(old), choices(new));
-    for (chain, choice) in before.iter().filter(|(chain, _)| !after.contains_key(*chain)) {
-        script.remove_choice(chain, choice);
+    let (before, after) = (endpoint_chains(old), endpoint_chains(new));
+    for (chain, spec) in before.iter().filter(|(chain, _)| !after.contains_key(*chain)) {
+        script.remove_chain(chain, spec);
     }
-    for (chain, choice) in &after {
+    for (chain, spec) in &after {
         let before = before.get(chain);
-        if before != Some(choice) {
-            script.set_choice(chain, before, choice);
+        if before != Some(spec) {
+            script.set_chain(chain, before, spec);
         }
     }
     script.change_verdicts("add", &new_verdicts, &old_verdicts);
-    script.replace_elements("unanswered", &unanswered(old), &unanswered(new), |(protocol, port)| format!("{} . {port}", protocol.name()));
-    script.replace_elements("behind_node_ports", &behind_node_ports(old), &behind_node_ports(new), ToString::to_string);
-    script.replace_elements("itself", &endpoints(old), &endpoints(new), |address| format!("{address} . {address}"));
+    script.replace_elements("unanswered", &dropped_node_ports(old), &dropped_node_ports(new), |(protocol, port)| format!("{} . {port}", protocol.name()));
+    script.replace_elements("behind_node_ports", &masqueraded_endpoints(old), &masqueraded_endpoints(new), ToString::to_string);
+    script.replace_elements("itself", &hairpin_addresses(old), &hairpin_addresses(new), |address| format!("{address} . {address}"));
     script.replace_elements("from_host", &old.from_host, &new.from_host, |service| {
         format!("{} . {} . {}", service.address, service.protocol.name(), service.port)
     });
@@ -120,76 +124,78 @@ pub fn update(place: Place<'_>, old: &Forwarding, new: &Forwarding) -> String {
     script.text
 }
 
-/// Every Pod that may meet itself behind a virtual address or a port of the machine: such a connection has to look as if it came from the
-/// machine.
-fn endpoints(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
-    let behind_services = forwarding.services.values().flat_map(|delivery| &delivery.endpoints);
+/// Returns the Pods that can reach themselves through a Service or host port. Such connections are
+/// masqueraded.
+fn hairpin_addresses(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
+    let behind_services = forwarding.services.values().flat_map(|backends| &backends.endpoints);
     behind_services.chain(forwarding.host_ports.values()).map(|endpoint| *endpoint.ip()).collect()
 }
 
-/// Pods that clients from outside meet under this machine's address. Where only Pods that are here answer, clients keep their own, but for
-/// one case: the Pod's network was made by CNI plugins, and another node port leads to it as well.
-fn behind_node_ports(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
+/// Returns the endpoints for which external node port traffic is masqueraded.
+///
+/// A local traffic policy preserves the client address, unless the Pod uses CNI networking and is
+/// also behind another node port.
+fn masqueraded_endpoints(forwarding: &Forwarding) -> BTreeSet<Ipv4Addr> {
     let mut all = BTreeSet::new();
     for service in forwarding.node_ports.values() {
-        let here = from_outside(forwarding, service).map(|only| only.endpoints.as_slice()).unwrap_or_default();
-        let endpoints = forwarding.services.get(service).into_iter().flat_map(|delivery| &delivery.endpoints);
-        all.extend(endpoints.filter(|endpoint| !here.contains(endpoint)).map(|endpoint| *endpoint.ip()));
+        let local = external_local_policy(forwarding, service).map(|policy| policy.endpoints.as_slice()).unwrap_or_default();
+        let endpoints = forwarding.services.get(service).into_iter().flat_map(|backends| &backends.endpoints);
+        all.extend(endpoints.filter(|endpoint| !local.contains(endpoint)).map(|endpoint| *endpoint.ip()));
     }
     all
 }
 
-/// Whom the node port of a Service leads to when somebody outside asks, unless that is everybody behind it.
-fn from_outside<'a>(forwarding: &'a Forwarding, service: &Virtual) -> Option<&'a OnlyHere> {
-    forwarding.only_here.get(service).filter(|only| only.from_outside)
+/// Returns the Service's local traffic policy if it applies to external clients.
+fn external_local_policy<'a>(forwarding: &'a Forwarding, service: &ServiceAddress) -> Option<&'a LocalTraffic> {
+    forwarding.local_traffic.get(service).filter(|policy| policy.from_outside)
 }
 
-/// Node ports that lead nowhere for those outside, because no Pod behind them is here.
-fn unanswered(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
-    let leads_nowhere = |service: &Virtual| from_outside(forwarding, service).is_some_and(|only| only.endpoints.is_empty());
-    forwarding.node_ports.iter().filter(|(_, service)| leads_nowhere(service)).map(|(port, _)| *port).collect()
+/// Returns the node ports that drop external traffic because they have no local endpoint.
+fn dropped_node_ports(forwarding: &Forwarding) -> BTreeSet<(Protocol, u16)> {
+    let has_no_local_endpoint = |service: &ServiceAddress| external_local_policy(forwarding, service).is_some_and(|policy| policy.endpoints.is_empty());
+    forwarding.node_ports.iter().filter(|(_, service)| has_no_local_endpoint(service)).map(|(port, _)| *port).collect()
 }
 
-/// What a chain chooses from.
+/// A chain that selects an endpoint.
 #[derive(PartialEq, Eq)]
-struct Choice<'a> {
+struct EndpointChain<'a> {
     protocol: Protocol,
-    /// At least one.
+    /// Never empty.
     endpoints: &'a [SocketAddrV4],
-    sticky_seconds: Option<u32>,
+    affinity_seconds: Option<u32>,
 }
 
-/// The chains that choose endpoints, by name.
-fn choices(forwarding: &Forwarding) -> BTreeMap<String, Choice<'_>> {
+/// Returns the endpoint selection chains by name.
+fn endpoint_chains(forwarding: &Forwarding) -> BTreeMap<String, EndpointChain<'_>> {
     let mut all = BTreeMap::new();
-    for (service, delivery) in &forwarding.services {
-        let here = forwarding.only_here.get(service).map(|only| (chain_here(service), only.endpoints.as_slice()));
-        for (chain, endpoints) in here.into_iter().chain([(chain(service), delivery.endpoints.as_slice())]) {
+    for (service, backends) in &forwarding.services {
+        let local = forwarding.local_traffic.get(service).map(|policy| (local_chain_name(service), policy.endpoints.as_slice()));
+        for (chain, endpoints) in local.into_iter().chain([(chain_name(service), backends.endpoints.as_slice())]) {
             if !endpoints.is_empty() {
-                all.insert(chain, Choice { protocol: service.protocol, endpoints, sticky_seconds: delivery.sticky_seconds });
+                all.insert(chain, EndpointChain { protocol: service.protocol, endpoints, affinity_seconds: backends.affinity_seconds });
             }
         }
     }
     all
 }
 
-/// Which connections go to which chain: elements of maps, with the map's name before them.
+/// Returns the verdict map elements, each prefixed with its map's name.
 fn verdicts(forwarding: &Forwarding) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
-    // What has no endpoint anywhere is refused.
-    for (service, _) in forwarding.services.iter().filter(|(_, delivery)| !delivery.endpoints.is_empty()) {
-        let verdict = match forwarding.only_here.get(service).filter(|only| only.from_pods) {
-            Some(only) if only.endpoints.is_empty() => "drop".to_owned(),
-            Some(_) => format!("goto {}", chain_here(service)),
-            None => format!("goto {}", chain(service)),
+    // Services without endpoints fall through to the reject rule.
+    for (service, _) in forwarding.services.iter().filter(|(_, backends)| !backends.endpoints.is_empty()) {
+        let verdict = match forwarding.local_traffic.get(service).filter(|policy| policy.from_pods) {
+            Some(policy) if policy.endpoints.is_empty() => "drop".to_owned(),
+            Some(_) => format!("goto {}", local_chain_name(service)),
+            None => format!("goto {}", chain_name(service)),
         };
         all.insert(format!("services {{ {} . {} . {} : {verdict} }}", service.address, service.protocol.name(), service.port));
     }
     for ((protocol, port), service) in &forwarding.node_ports {
         let port = format!("{} . {port}", protocol.name());
-        all.insert(format!("node_ports {{ {port} : goto {} }}", chain(service)));
-        if let Some(only) = from_outside(forwarding, service) {
-            let verdict = if only.endpoints.is_empty() { "return".to_owned() } else { format!("goto {}", chain_here(service)) };
+        all.insert(format!("node_ports {{ {port} : goto {} }}", chain_name(service)));
+        if let Some(policy) = external_local_policy(forwarding, service) {
+            let verdict = if policy.endpoints.is_empty() { "return".to_owned() } else { format!("goto {}", local_chain_name(service)) };
             all.insert(format!("from_outside {{ {port} : {verdict} }}"));
         }
     }
@@ -207,34 +213,35 @@ impl Script<'_> {
         let _ = writeln!(self.text, "{line}");
     }
 
-    fn set_choice(&mut self, chain: &str, before: Option<&Choice<'_>>, choice: &Choice<'_>) {
-        let (table, protocol) = (self.table, choice.protocol.name());
+    fn set_chain(&mut self, chain: &str, before: Option<&EndpointChain<'_>>, spec: &EndpointChain<'_>) {
+        let (table, protocol) = (self.table, spec.protocol.name());
         self.line(format_args!("add chain ip {table} {chain}"));
         self.line(format_args!("flush chain ip {table} {chain}"));
-        let kept = if choice.sticky_seconds.is_some() { choice.endpoints } else { &[] };
+        let kept = if spec.affinity_seconds.is_some() { spec.endpoints } else { &[] };
         if let Some(before) = before {
-            self.remove_memories(chain, before, kept);
+            self.remove_affinity(chain, before, kept);
         }
-        match (choice.sticky_seconds, choice.endpoints) {
+        match (spec.affinity_seconds, spec.endpoints) {
             (Some(seconds), endpoints) => {
                 for endpoint in endpoints {
-                    let memory = memory(chain, *endpoint);
+                    let affinity = affinity_name(chain, *endpoint);
                     self.line(format_args!(
-                        "add set ip {table} {memory} {{ type ipv4_addr; size {STICKY_CLIENTS}; flags dynamic, timeout; }}"
+                        "add set ip {table} {affinity} {{ type ipv4_addr; size {MAX_AFFINITY_CLIENTS}; flags dynamic, timeout; }}"
                     ));
-                    self.line(format_args!("add chain ip {table} {memory}"));
-                    self.line(format_args!("flush chain ip {table} {memory}"));
-                    // Two rules: when the set is full, new clients are not remembered, but they are served.
-                    self.line(format_args!("add rule ip {table} {memory} update @{memory} {{ ip saddr timeout {seconds}s }}"));
-                    self.line(format_args!("add rule ip {table} {memory} meta l4proto {protocol} dnat to {endpoint}"));
-                    self.line(format_args!("add rule ip {table} {chain} ip saddr @{memory} goto {memory}"));
+                    self.line(format_args!("add chain ip {table} {affinity}"));
+                    self.line(format_args!("flush chain ip {table} {affinity}"));
+                    // Use separate rules, so that new clients are still forwarded when the set is
+                    // full.
+                    self.line(format_args!("add rule ip {table} {affinity} update @{affinity} {{ ip saddr timeout {seconds}s }}"));
+                    self.line(format_args!("add rule ip {table} {affinity} meta l4proto {protocol} dnat to {endpoint}"));
+                    self.line(format_args!("add rule ip {table} {chain} ip saddr @{affinity} goto {affinity}"));
                 }
-                let targets = numbered(endpoints.iter().map(|endpoint| format!("goto {}", memory(chain, *endpoint))));
+                let targets = indexed_map(endpoints.iter().map(|endpoint| format!("goto {}", affinity_name(chain, *endpoint))));
                 self.line(format_args!("add rule ip {table} {chain} numgen random mod {} vmap {{ {targets} }}", endpoints.len()));
             }
             (None, [endpoint]) => self.line(format_args!("add rule ip {table} {chain} meta l4proto {protocol} dnat to {endpoint}")),
             (None, endpoints) => {
-                let targets = numbered(endpoints.iter().map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())));
+                let targets = indexed_map(endpoints.iter().map(|endpoint| format!("{} . {}", endpoint.ip(), endpoint.port())));
                 self.line(format_args!(
                     "add rule ip {table} {chain} meta l4proto {protocol} dnat ip addr . port to numgen random mod {} map {{ {targets} }}",
                     endpoints.len()
@@ -243,23 +250,23 @@ impl Script<'_> {
         }
     }
 
-    fn remove_choice(&mut self, chain: &str, choice: &Choice<'_>) {
+    fn remove_chain(&mut self, chain: &str, spec: &EndpointChain<'_>) {
         let table = self.table;
         self.line(format_args!("flush chain ip {table} {chain}"));
         self.line(format_args!("delete chain ip {table} {chain}"));
-        self.remove_memories(chain, choice, &[]);
+        self.remove_affinity(chain, spec, &[]);
     }
 
-    /// Forgets who met which endpoint, for endpoints that are not in `kept`.
-    fn remove_memories(&mut self, chain: &str, choice: &Choice<'_>, kept: &[SocketAddrV4]) {
-        if choice.sticky_seconds.is_none() {
+    /// Deletes the affinity sets and chains of endpoints that are not in `kept`.
+    fn remove_affinity(&mut self, chain: &str, spec: &EndpointChain<'_>, kept: &[SocketAddrV4]) {
+        if spec.affinity_seconds.is_none() {
             return;
         }
-        for endpoint in choice.endpoints.iter().filter(|endpoint| !kept.contains(endpoint)) {
-            let (table, memory) = (self.table, memory(chain, *endpoint));
-            self.line(format_args!("flush chain ip {table} {memory}"));
-            self.line(format_args!("delete chain ip {table} {memory}"));
-            self.line(format_args!("delete set ip {table} {memory}"));
+        for endpoint in spec.endpoints.iter().filter(|endpoint| !kept.contains(endpoint)) {
+            let (table, affinity) = (self.table, affinity_name(chain, *endpoint));
+            self.line(format_args!("flush chain ip {table} {affinity}"));
+            self.line(format_args!("delete chain ip {table} {affinity}"));
+            self.line(format_args!("delete set ip {table} {affinity}"));
         }
     }
 
@@ -273,9 +280,9 @@ impl Script<'_> {
         }
     }
 
-    fn change_verdicts(&mut self, verb: &str, all: &BTreeSet<String>, but: &BTreeSet<String>) {
+    fn change_verdicts(&mut self, verb: &str, all: &BTreeSet<String>, except: &BTreeSet<String>) {
         let table = self.table;
-        all.difference(but).for_each(|element| self.line(format_args!("{verb} element ip {table} {element}")));
+        all.difference(except).for_each(|element| self.line(format_args!("{verb} element ip {table} {element}")));
     }
 
     fn replace_host_ports(&mut self, old: &BTreeMap<HostPort, SocketAddrV4>, new: &BTreeMap<HostPort, SocketAddrV4>) {
@@ -292,33 +299,33 @@ impl Script<'_> {
     }
 }
 
-/// The chain that chooses one of all endpoints.
-fn chain(service: &Virtual) -> String {
+/// Names the chain that selects among all endpoints.
+fn chain_name(service: &ServiceAddress) -> String {
     format!("{}_{}_{}", service.protocol.name(), service.address, service.port)
 }
 
-/// The chain that chooses one of those that are on this machine.
-fn chain_here(service: &Virtual) -> String {
-    format!("{}_here", chain(service))
+/// Names the chain that selects among node-local endpoints.
+fn local_chain_name(service: &ServiceAddress) -> String {
+    format!("{}_here", chain_name(service))
 }
 
-/// The chain that leads to one endpoint of a sticky service, and the set of clients that met it.
-fn memory(chain: &str, endpoint: SocketAddrV4) -> String {
+/// Names an endpoint's affinity chain and its set of clients.
+fn affinity_name(chain: &str, endpoint: SocketAddrV4) -> String {
     format!("{chain}_{}_{}", endpoint.ip(), endpoint.port())
 }
 
-fn numbered(targets: impl Iterator<Item = String>) -> String {
-    targets.enumerate().map(|(number, target)| format!("{number} : {target}")).collect::<Vec<_>>().join(", ")
+fn indexed_map(targets: impl Iterator<Item = String>) -> String {
+    targets.enumerate().map(|(index, target)| format!("{index} : {target}")).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::forwarding::Delivery;
+    use crate::forwarding::ServiceBackends;
 
-    const PLACE: Place<'static> =
-        Place { table: "piecework_a", bridge: "pwab", subnet: Subnet { network: Ipv4Addr::new(10, 4, 8, 0), prefix: 22 } };
+    const TARGET: RuleTarget<'static> =
+        RuleTarget { table: "piecework_a", bridge: "pwab", subnet: Subnet { network: Ipv4Addr::new(10, 4, 8, 0), prefix: 22 } };
 
     /// `services`: "proto address port [sticky] : endpoint ...".
     fn forwarding(services: &[&str], host_ports: &[&str]) -> Forwarding {
@@ -327,41 +334,41 @@ mod tests {
         for line in services {
             let (key, endpoints) = line.split_once(':').unwrap();
             let key: Vec<&str> = key.split_whitespace().collect();
-            let service = Virtual { protocol: protocol(key[0]), address: key[1].parse().unwrap(), port: key[2].parse().unwrap() };
-            let sticky_seconds = key.get(3).map(|text| text.parse().unwrap());
+            let service = ServiceAddress { protocol: protocol(key[0]), address: key[1].parse().unwrap(), port: key[2].parse().unwrap() };
+            let affinity_seconds = key.get(3).map(|text| text.parse().unwrap());
             let endpoints = endpoints.split_whitespace().map(|text| text.parse().unwrap()).collect();
-            all.services.insert(service, Delivery { endpoints, sticky_seconds });
+            all.services.insert(service, ServiceBackends { endpoints, affinity_seconds });
         }
         for line in host_ports {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let address = (words[1] != "*").then(|| words[1].parse().unwrap());
-            let port = HostPort { protocol: protocol(words[0]), address, port: words[2].parse().unwrap() };
-            all.host_ports.insert(port, words[3].parse().unwrap());
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let address = (fields[1] != "*").then(|| fields[1].parse().unwrap());
+            let port = HostPort { protocol: protocol(fields[0]), address, port: fields[2].parse().unwrap() };
+            all.host_ports.insert(port, fields[3].parse().unwrap());
         }
         all
     }
 
     #[test]
-    fn only_our_own_table_and_only_what_leaves_is_masqueraded() {
-        let text = install(PLACE, &Forwarding::default());
+    fn uses_own_table_and_masquerades_only_egress() {
+        let text = install(TARGET, &Forwarding::default());
         assert!(text.contains("ip saddr 10.4.8.0/22 oifname != \"pwab\" masquerade"));
         assert!(text.lines().all(|line| line.contains(" ip piecework_a")), "only our own table: {text}");
-        // An agent that starts takes the table for complete when this chain is there.
+        // At startup, the agent treats the table as complete if this chain exists.
         let chains: Vec<&str> = text.lines().filter(|line| line.starts_with("add chain")).collect();
         assert!(chains.last().is_some_and(|line| line.contains(&format!(" {LAST_CHAIN} "))), "{text}");
     }
 
     #[test]
-    fn peers_of_pods_send_what_the_way_out_takes() {
-        let text = install(PLACE, &Forwarding::default());
+    fn clamps_mss_to_route_mtu() {
+        let text = install(TARGET, &Forwarding::default());
         let rule = "add rule ip piecework_a segments iifname \"pwab\" tcp flags syn tcp option maxseg size set rt mtu";
         assert!(text.lines().any(|line| line == rule), "{text}");
-        // Only there does the kernel know the way out.
+        // The egress route is known only in the forward hook.
         assert!(text.contains("add chain ip piecework_a segments { type filter hook forward "), "{text}");
     }
 
     #[test]
-    fn changes_say_only_what_differs() {
+    fn update_emits_only_differences() {
         let one = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080"], &[]);
         let two = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.8.3:8080"], &[]);
         let none = forwarding(&["tcp 10.96.0.5 80 :"], &[]);
@@ -474,45 +481,45 @@ mod tests {
             ),
             (&moved, &moved, &[]),
         ];
-        for (number, (old, new, expected)) in rows.into_iter().enumerate() {
-            let text = update(PLACE, old, new);
+        for (index, (old, new, expected)) in rows.into_iter().enumerate() {
+            let text = update(TARGET, old, new);
             let lines: Vec<String> = text.lines().map(|line| line.replace(" ip piecework_a", "")).collect();
-            assert_eq!(lines, expected, "row {number}");
+            assert_eq!(lines, expected, "row {index}");
         }
     }
 
     #[test]
-    fn node_ports_come_after_what_they_lead_to_and_go_before_it() {
+    fn node_ports_never_reference_missing_chains() {
         let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080"], &[]);
         all.node_ports = all.services.keys().map(|service| ((Protocol::Tcp, 30_080), *service)).collect();
         let element = "element ip piecework_a node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
-        let place = |text: &str, line: &str| text.lines().position(|found| found.starts_with(line));
-        let made = update(PLACE, &Forwarding::default(), &all);
-        assert!(place(&made, "add chain").unwrap() < place(&made, &format!("add {element}")).unwrap(), "{made}");
-        assert!(made.contains("add element ip piecework_a behind_node_ports { 10.4.8.2 }"), "{made}");
-        let gone = update(PLACE, &all, &Forwarding::default());
-        assert!(place(&gone, &format!("delete {element}")).unwrap() < place(&gone, "delete chain").unwrap(), "{gone}");
-        assert_eq!(update(PLACE, &all, &all), "");
+        let line_index = |text: &str, line: &str| text.lines().position(|found| found.starts_with(line));
+        let added = update(TARGET, &Forwarding::default(), &all);
+        assert!(line_index(&added, "add chain").unwrap() < line_index(&added, &format!("add {element}")).unwrap(), "{added}");
+        assert!(added.contains("add element ip piecework_a behind_node_ports { 10.4.8.2 }"), "{added}");
+        let removed = update(TARGET, &all, &Forwarding::default());
+        assert!(line_index(&removed, &format!("delete {element}")).unwrap() < line_index(&removed, "delete chain").unwrap(), "{removed}");
+        assert_eq!(update(TARGET, &all, &all), "");
     }
 
     #[test]
-    fn some_meet_only_what_is_here() {
-        let service = Virtual { protocol: Protocol::Tcp, address: Ipv4Addr::new(10, 96, 0, 5), port: 80 };
-        let policy = |here: &[&str], from_pods: bool, from_outside: bool| {
+    fn applies_local_traffic_policies() {
+        let service = ServiceAddress { protocol: Protocol::Tcp, address: Ipv4Addr::new(10, 96, 0, 5), port: 80 };
+        let policy = |local: &[&str], from_pods: bool, from_outside: bool| {
             let mut all = forwarding(&["tcp 10.96.0.5 80 : 10.4.8.2:8080 10.4.12.2:8080"], &[]);
             all.node_ports.insert((Protocol::Tcp, 30_080), service);
-            let endpoints = here.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-            all.only_here.insert(service, OnlyHere { endpoints, from_pods, from_outside });
+            let endpoints = local.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
+            all.local_traffic.insert(service, LocalTraffic { endpoints, from_pods, from_outside });
             all
         };
-        let here = "add rule tcp_10.96.0.5_80_here meta l4proto tcp dnat to 10.4.8.2:8080";
-        let everybody = "add element node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
+        let local = "add rule tcp_10.96.0.5_80_here meta l4proto tcp dnat to 10.4.8.2:8080";
+        let all_endpoints = "add element node_ports { tcp . 30080 : goto tcp_10.96.0.5_80 }";
         let rows: [(Forwarding, &[&str]); 4] = [
             (
                 policy(&["10.4.8.2:8080"], true, false),
                 &[
-                    here,
-                    everybody,
+                    local,
+                    all_endpoints,
                     "add element services { 10.96.0.5 . tcp . 80 : goto tcp_10.96.0.5_80_here }",
                     "add element behind_node_ports { 10.4.8.2, 10.4.12.2 }",
                 ],
@@ -520,9 +527,9 @@ mod tests {
             (
                 policy(&["10.4.8.2:8080"], false, true),
                 &[
-                    here,
+                    local,
                     "add element from_outside { tcp . 30080 : goto tcp_10.96.0.5_80_here }",
-                    everybody,
+                    all_endpoints,
                     "add element services { 10.96.0.5 . tcp . 80 : goto tcp_10.96.0.5_80 }",
                     "add element behind_node_ports { 10.4.12.2 }",
                 ],
@@ -530,7 +537,7 @@ mod tests {
             (
                 policy(&[], true, false),
                 &[
-                    everybody,
+                    all_endpoints,
                     "add element services { 10.96.0.5 . tcp . 80 : drop }",
                     "add element behind_node_ports { 10.4.8.2, 10.4.12.2 }",
                 ],
@@ -539,26 +546,26 @@ mod tests {
                 policy(&[], false, true),
                 &[
                     "add element from_outside { tcp . 30080 : return }",
-                    everybody,
+                    all_endpoints,
                     "add element services { 10.96.0.5 . tcp . 80 : goto tcp_10.96.0.5_80 }",
                     "add element unanswered { tcp . 30080 }",
                     "add element behind_node_ports { 10.4.8.2, 10.4.12.2 }",
                 ],
             ),
         ];
-        for (number, (all, expected)) in rows.iter().enumerate() {
-            let text = update(PLACE, &Forwarding::default(), all).replace(" ip piecework_a", "");
-            let says = |line: &&str| line.starts_with("add element") || line.starts_with("add rule tcp_10.96.0.5_80_here");
-            let lines: Vec<&str> = text.lines().filter(says).filter(|line| !line.contains(" itself ")).collect();
-            assert_eq!(lines, *expected, "row {number}");
-            // Whatever was made goes again.
-            let gone = update(PLACE, all, &Forwarding::default());
-            assert_eq!(text.matches("add chain").count(), gone.matches("delete chain").count(), "row {number}: {gone}");
-            assert_eq!(text.matches("add element").count(), gone.matches("delete element").count(), "row {number}: {gone}");
+        for (index, (all, expected)) in rows.iter().enumerate() {
+            let text = update(TARGET, &Forwarding::default(), all).replace(" ip piecework_a", "");
+            let is_relevant = |line: &&str| line.starts_with("add element") || line.starts_with("add rule tcp_10.96.0.5_80_here");
+            let lines: Vec<&str> = text.lines().filter(is_relevant).filter(|line| !line.contains(" itself ")).collect();
+            assert_eq!(lines, *expected, "row {index}");
+            // Everything that was added is removed again.
+            let removed = update(TARGET, all, &Forwarding::default());
+            assert_eq!(text.matches("add chain").count(), removed.matches("delete chain").count(), "row {index}: {removed}");
+            assert_eq!(text.matches("add element").count(), removed.matches("delete element").count(), "row {index}: {removed}");
         }
-        // The last Pod here ends: from one moment to the next there is no answer.
+        // Losing the last local endpoint switches to dropping in one transaction.
         let (one, none) = (&rows[1].0, &rows[3].0);
-        let text = update(PLACE, one, none).replace(" ip piecework_a", "");
+        let text = update(TARGET, one, none).replace(" ip piecework_a", "");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines,
@@ -574,10 +581,10 @@ mod tests {
     }
 
     #[test]
-    fn what_no_service_takes_is_refused() {
-        let forwarding = Forwarding { virtual_range: "10.96.0.0/12".parse().ok(), ..Forwarding::default() };
-        let text = update(PLACE, &Forwarding::default(), &forwarding);
+    fn rejects_unmatched_service_addresses() {
+        let forwarding = Forwarding { service_range: "10.96.0.0/12".parse().ok(), ..Forwarding::default() };
+        let text = update(TARGET, &Forwarding::default(), &forwarding);
         assert!(text.contains("refused iifname \"pwab\" ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset"), "{text}");
-        assert_eq!(update(PLACE, &forwarding, &Forwarding::default()), "flush chain ip piecework_a refused\n");
+        assert_eq!(update(TARGET, &forwarding, &Forwarding::default()), "flush chain ip piecework_a refused\n");
     }
 }

@@ -1,9 +1,7 @@
-//! Which addresses Pods get. Pure.
+//! Chooses the Pod subnet and allocates addresses in it.
 //!
-//! In: a hash of the root directory, the host's routes, the range of virtual addresses, addresses in use. Out: a free /22 within 10/8, a
-//! free address in it.
-//! Never: overlaps with a network that the host can reach while another is free; gives an address to two sandboxes; gives more addresses
-//! than a bridge has ports.
+//! The subnet is a /22 in 10.0.0.0/8 that avoids the Service range and, where possible, the host's
+//! routes.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -11,16 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::forwarding::{AddressRange, PodNetwork};
 
-/// Prefix length of a new Pod network: with 1021 addresses for Pods the smallest that gives a bridge all the ports it can have (1023).
+/// The prefix length of new Pod networks. Its 1021 Pod addresses nearly fill a bridge's 1023 ports.
 pub const PREFIX: u8 = 22;
-/// Prefix length of networks recorded before it was recorded too.
-const RECORDED_WITHOUT_PREFIX: u8 = 24;
-/// Networks tried before giving up: all /22 of 10/8.
+/// The prefix length of old records that do not store one.
+const LEGACY_PREFIX: u8 = 24;
+/// The number of /22 networks in 10.0.0.0/8.
 const CANDIDATES: u64 = 1 << (PREFIX - 8);
-/// A route with a prefix of this length or a longer one is never overlapped.
-const WIDEST_BINDING_PREFIX: u32 = 16;
+/// Routes with at least this prefix length are never overlapped.
+const MIN_RESPECTED_PREFIX: u32 = 16;
 
-/// The network of one runtime root; how long its prefix is stays as it was chosen.
+/// The Pod subnet of one data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub network: Ipv4Addr,
@@ -29,21 +27,23 @@ pub struct Subnet {
 }
 
 fn recorded_without_prefix() -> u8 {
-    RECORDED_WITHOUT_PREFIX
+    LEGACY_PREFIX
 }
 
 impl Subnet {
-    /// The first free network, counted from one that `hash` picks. `routes`: content of `/proc/net/route`; `kept_free`: not for Pods here.
-    pub fn choose(hash: u64, routes: &str, kept_free: &[AddressRange]) -> Option<Self> {
-        let routes = destinations(routes);
-        // A VPN may claim all of 10/8, or half of the world. Then the widest routes do not count: few of their addresses are anybody's.
-        (0..=WIDEST_BINDING_PREFIX).find_map(|widest| {
-            let binding = routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= widest);
-            Self::first_free(hash, &binding.chain(kept_free.iter().map(|range| range.bits())).collect::<Vec<_>>())
+    /// Returns the first free subnet outside `reserved`, starting at an offset derived from `hash`.
+    /// `routes` is the content of `/proc/net/route`.
+    pub fn choose(hash: u64, routes: &str, reserved: &[AddressRange]) -> Option<Self> {
+        let routes = parse_destinations(routes);
+        // A VPN may route all of 10.0.0.0/8 or 0.0.0.0/1. Such ranges are sparsely used, so ignore
+        // the widest routes until a subnet is free.
+        (0..=MIN_RESPECTED_PREFIX).find_map(|min_prefix| {
+            let respected = routes.iter().copied().filter(|(_, mask)| mask.count_ones() >= min_prefix);
+            Self::first_free(hash, &respected.chain(reserved.iter().map(|range| range.bits())).collect::<Vec<_>>())
         })
     }
 
-    /// `taken`: networks and their masks.
+    /// Returns the first subnet that overlaps none of the `(network, mask)` pairs.
     fn first_free(hash: u64, taken: &[(u32, u32)]) -> Option<Self> {
         (0..CANDIDATES)
             .map(|step| {
@@ -53,18 +53,18 @@ impl Subnet {
             .find(|subnet| !taken.iter().any(|(network, mask)| subnet.overlaps(*network, *mask)))
     }
 
-    /// Whether an address of `range` is in it.
-    pub fn meets(&self, range: AddressRange) -> bool {
+    /// Returns whether the subnet overlaps `range`.
+    pub fn overlaps_range(&self, range: AddressRange) -> bool {
         let (network, mask) = range.bits();
         self.overlaps(network, mask)
     }
 
-    /// The network of a range.
-    pub fn of_range(range: AddressRange) -> Self {
+    /// Converts an address range.
+    pub fn from_range(range: AddressRange) -> Self {
         Subnet { network: Ipv4Addr::from(range.bits().0), prefix: range.prefix() }
     }
 
-    /// As others see it.
+    /// Returns the gateway and range, or `None` if the prefix is invalid.
     pub fn pod_network(&self) -> Option<PodNetwork> {
         Some(PodNetwork { gateway: self.gateway(), range: AddressRange::new(self.network, self.prefix)? })
     }
@@ -74,7 +74,7 @@ impl Subnet {
         u32::from(self.network) & shorter == network & shorter
     }
 
-    /// The bridge's own address.
+    /// Returns the bridge's address.
     pub fn gateway(&self) -> Ipv4Addr {
         self.host(1)
     }
@@ -83,20 +83,22 @@ impl Subnet {
         Ipv4Addr::from(u32::from(self.network) | number)
     }
 
-    /// Addresses for Pods: all but the network's own, the bridge's and the broadcast address.
+    /// Returns the number of Pod addresses, which excludes the network, gateway and broadcast
+    /// addresses.
     pub fn capacity(&self) -> u32 {
         (1 << (32 - u32::from(self.prefix))) - 3
     }
 
-    /// A free address, the next one after `last` so that addresses are not reused at once. `None`: all are in use.
+    /// Returns the next free address, if any. Starting after `last` delays reuse.
     pub fn allocate(&self, used: &BTreeSet<Ipv4Addr>, last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let first = last.map_or(0, |last| u32::from(last).saturating_sub(u32::from(self.network) + 1) % self.capacity());
         (0..self.capacity()).map(|step| self.host(2 + (first + step) % self.capacity())).find(|address| !used.contains(address))
     }
 }
 
-/// Network and mask of every route but the default one, and of every gateway; the file has hexadecimal numbers in network byte order.
-fn destinations(routes: &str) -> Vec<(u32, u32)> {
+/// Returns `(network, mask)` for each gateway and non-default route. The fields are hexadecimal in
+/// network byte order.
+fn parse_destinations(routes: &str) -> Vec<(u32, u32)> {
     routes
         .lines()
         .skip(1)
@@ -129,27 +131,27 @@ mod tests {
             (0x0102, row("0009040A", "00FFFFFF") + &row("800F040A", "80FFFFFF"), Some("10.4.16.0")),
             // 10.4.0.0/16 is in use.
             (0x0102, row("0000040A", "0000FFFF"), Some("10.5.0.0")),
-            // The end of the range goes over to its start.
+            // The search wraps around.
             (0x3fff, row("00FEFF0A", "00FFFFFF"), Some("10.0.0.0")),
-            // A VPN has 0.0.0.0/1, or 10.0.0.0/8; 10.4.0.0/16 is in use all the same.
+            // A VPN routes 0.0.0.0/1 or 10.0.0.0/8, but 10.4.0.0/16 is still avoided.
             (0x0102, row("00000000", "00000080") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
             (0x0102, row("0000000A", "000000FF") + &row("0000040A", "0000FFFF"), Some("10.5.0.0")),
-            // The way out is 10.4.8.1, within such a network.
+            // The default gateway, 10.4.8.1, is inside the VPN's range.
             (0x0102, row("0000000A", "000000FF") + &default.replacen("\t00000000\t0001", "\t0108040A\t0003", 1), Some("10.4.12.0")),
             (7, (0..=255).map(|second| row(&format!("0000{second:02X}0A"), "0000FFFF")).collect(), None),
-            // 10.96.0.0/12 is kept free.
+            // 10.96.0.0/12 is reserved.
             (0x1800, String::new(), Some("10.112.0.0")),
             (0x1bff, String::new(), Some("10.112.0.0")),
         ];
-        let kept_free = ["10.96.0.0/12".parse().unwrap()];
+        let reserved = ["10.96.0.0/12".parse().unwrap()];
         for (hash, routes, expected) in rows {
-            let chosen = Subnet::choose(hash, &format!("{HEAD}{routes}"), &kept_free);
+            let chosen = Subnet::choose(hash, &format!("{HEAD}{routes}"), &reserved);
             assert_eq!(chosen.map(|subnet| subnet.network.to_string()).as_deref(), expected, "{hash:x} {routes}");
         }
     }
 
     #[test]
-    fn addresses_are_free_and_not_reused_at_once() {
+    fn allocates_addresses_round_robin() {
         for (prefix, last) in [(24, Ipv4Addr::new(10, 1, 4, 254)), (22, Ipv4Addr::new(10, 1, 7, 254))] {
             let subnet = Subnet { network: Ipv4Addr::new(10, 1, 4, 0), prefix };
             let address = |last| Ipv4Addr::new(10, 1, 4, last);

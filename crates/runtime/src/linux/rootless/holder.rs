@@ -1,8 +1,8 @@
-//! The process that keeps the namespaces when the server is gone, and the way out of the Pods' network.
+//! The holder process, which keeps the rootless namespaces alive across server restarts.
 //!
-//! In: a process that has just made its user namespace. Out: a small process with a network namespace that waits for ever, and
-//! `slirp4netns`, which lives as long as it does. Never: stays unless it was recorded; from then on holds a descriptor, a lock or a signal
-//! of the process that it was forked from.
+//! It owns the bridge's network namespace, and `slirp4netns` runs for as long as it does. It exits
+//! unless its identity gets recorded, and then drops all inherited descriptors, locks and signal
+//! handlers.
 
 use std::{
     fs::File,
@@ -27,75 +27,82 @@ use crate::{
     sys::{self, process::Disposition},
 };
 
-/// The program that connects a network namespace with the world through ordinary sockets.
-const WAY_OUT: &str = "slirp4netns";
+/// Provides user-mode networking for a network namespace.
+const SLIRP: &str = "slirp4netns";
 
-/// Starts both; the second one is missing where it is not installed. The caller has one thread and is root in its user namespace.
-/// Both end again if `record` fails, or the caller ends before: nobody would find them.
+/// Starts the holder and, if installed, `slirp4netns`. The caller must be single-threaded and root
+/// in its user namespace.
+///
+/// Both exit unless `record` succeeds, since they could never be found again.
+///
+/// # Errors
+///
+/// Fails if the holder cannot be started or `record` fails.
 pub fn start(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
-    let step = || "start the process that holds the namespaces".into();
-    let (mut line, line_end) = UnixStream::pair().context(step)?;
-    // Its writing end is the holder's alone; what reads it sees the holder's end.
-    let (life, life_end) = pipe2(OFlag::O_CLOEXEC).context(step)?;
+    let step = || "start the namespace holder".into();
+    let (mut channel, child_channel) = UnixStream::pair().context(step)?;
+    // Only the holder keeps the write end, so EOF means that it has exited.
+    let (exit_pipe, exit_pipe_writer) = pipe2(OFlag::O_CLOEXEC).context(step)?;
     let child = match sys::process::fork().context(step)? {
         ForkResult::Parent { child } => child,
         ForkResult::Child => {
-            drop((line, life));
-            hold(line_end, &life_end)
+            drop((channel, exit_pipe));
+            run_holder(child_channel, &exit_pipe_writer)
         }
     };
-    drop((line_end, life_end));
-    if line.read_exact(&mut [0]).is_err() {
-        return Err(Error::Failed("the process that holds the namespaces could not make a network namespace".into()));
+    drop((child_channel, exit_pipe_writer));
+    if channel.read_exact(&mut [0]).is_err() {
+        return Err(Error::Failed("the namespace holder failed to create a network namespace".into()));
     }
-    let holder = ProcessIdentity::of(child.as_raw()).context(step)?;
-    let way_out = lead_out(&holder, &life);
+    let holder = ProcessIdentity::from_pid(child.as_raw()).context(step)?;
+    let slirp = try_start_slirp(&holder, &exit_pipe);
     record(&holder)?;
-    line.write_all(b"\n").context(step)?;
-    Ok((holder, way_out))
+    channel.write_all(b"\n").context(step)?;
+    Ok((holder, slirp))
 }
 
-fn hold(mut line: UnixStream, life: &OwnedFd) -> ! {
+fn run_holder(mut channel: UnixStream, exit_pipe: &OwnedFd) -> ! {
     let _ = nix::unistd::setsid();
     let _ = nix::unistd::chdir("/");
     let _ = nix::sys::prctl::set_name(c"piecework-hold");
     for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGPIPE] {
         sys::process::set_disposition(signal, Disposition::Ignore);
     }
-    let made = unshare(CloneFlags::CLONE_NEWNET).is_ok() && network::set_up_loopback().is_ok();
-    let recorded = made && line.write_all(b"\n").is_ok() && line.read_exact(&mut [0]).is_ok();
+    let created = unshare(CloneFlags::CLONE_NEWNET).is_ok() && network::set_up_loopback().is_ok();
+    let recorded = created && channel.write_all(b"\n").is_ok() && channel.read_exact(&mut [0]).is_ok();
     if recorded {
-        sys::process::park_forever(Some(life.as_fd()));
+        sys::process::park_forever(Some(exit_pipe.as_fd()));
     }
     sys::process::exit(1)
 }
 
-/// Connects the Pods' network with the world. Without it Pods reach Services, names and each other.
-fn lead_out(holder: &ProcessIdentity, life: &OwnedFd) -> Option<Child> {
-    let started = start_way_out(holder, life);
-    let tell = |error: &io::Error| {
+/// Starts `slirp4netns`, logging failures. Without it, Pods can still reach Services, DNS and each
+/// other.
+fn try_start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> Option<Child> {
+    let result = start_slirp(holder, exit_pipe);
+    let warn = |error: &io::Error| {
         let advice = match error.kind() {
-            io::ErrorKind::NotFound => "install the package of that name",
-            _ => "it needs /dev/net/tun to be open to everybody",
+            io::ErrorKind::NotFound => "install the slirp4netns package",
+            _ => "check that /dev/net/tun is accessible to all users",
         };
-        tracing::warn!("Pods reach Services and each other, but nothing beyond: {WAY_OUT}: {error}: {advice}");
+        tracing::warn!("Pods cannot reach external networks: {SLIRP}: {error}: {advice}");
     };
-    started.inspect_err(tell).ok()
+    result.inspect_err(warn).ok()
 }
 
-fn start_way_out(holder: &ProcessIdentity, life: &OwnedFd) -> io::Result<Child> {
+fn start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> io::Result<Child> {
     let (ready, ready_end) = pipe2(OFlag::O_CLOEXEC)?;
-    for inherited in [life, &ready_end] {
+    for inherited in [exit_pipe, &ready_end] {
         fcntl(inherited.as_raw_fd(), FcntlArg::F_SETFD(FdFlag::empty()))?;
     }
-    // The machine's loopback stays out of the Pods' reach, as it is with root.
-    let mut child = Command::new(WAY_OUT)
+    // Keep the host's loopback unreachable, as in rootful mode.
+    let mut child = Command::new(SLIRP)
         .args(["--configure", "--mtu=65520", "--disable-host-loopback", "--netns-type=path"])
-        .arg(format!("--exit-fd={}", life.as_raw_fd()))
+        .arg(format!("--exit-fd={}", exit_pipe.as_raw_fd()))
         .arg(format!("--ready-fd={}", ready_end.as_raw_fd()))
         .arg(format!("/proc/{}/ns/net", holder.pid))
         .arg("tap0")
-        // Ctrl-C and a closed terminal are for the server: Pods outlive it.
+        // Pods outlive the server, so shield this process from Ctrl-C and hangups.
         .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -105,5 +112,5 @@ fn start_way_out(holder: &ProcessIdentity, life: &OwnedFd) -> io::Result<Child> 
     if matches!(File::from(ready).read(&mut [0]), Ok(1)) {
         return Ok(child);
     }
-    Err(io::Error::other(format!("it ended with {}", child.wait()?)))
+    Err(io::Error::other(format!("exited with {}", child.wait()?)))
 }

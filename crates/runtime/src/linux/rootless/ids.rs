@@ -1,8 +1,8 @@
-//! Which users and groups there are in the user namespace.
+//! UID and GID mappings of the rootless user namespace.
 //!
-//! In: `/etc/subuid` and `/etc/subgid`, the helpers of the package `uidmap`. Out: a mapping of the whole namespace: root inside is the user
-//! outside, all others are ids that the machine has set aside for that user; without such ids there is only root.
-//! Never: an id that belongs to somebody else.
+//! Root maps to the invoking user. Other IDs map to that user's ranges in `/etc/subuid` and
+//! `/etc/subgid`, through `newuidmap` and `newgidmap`. Without subordinate IDs, only root is
+//! mapped.
 
 use std::{
     fs,
@@ -18,32 +18,32 @@ use nix::{
 
 use crate::{Error, error::Context as _, sys};
 
-/// As people are told.
-pub const HOW_TO_HAVE_MORE: &str = "install the package `uidmap`, and give yourself ids in /etc/subuid and /etc/subgid";
+/// Tells the user how to get subordinate IDs.
+pub const SUBID_HINT: &str = "install the package `uidmap`, and add your user to /etc/subuid and /etc/subgid";
 
-/// Ids that the machine has set aside for one user: the first, and how many.
+/// A user's range of subordinate IDs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Range {
+struct SubIdRange {
     first: u32,
     count: u32,
 }
 
-/// The line of a user, by name or number; the first one counts.
-fn range(content: &str, name: &str, id: u32) -> Option<Range> {
+/// Returns the first range that matches the user's name or ID.
+fn find_range(content: &str, name: &str, id: u32) -> Option<SubIdRange> {
     let id = id.to_string();
     content.lines().find_map(|line| {
         let fields: Vec<&str> = line.trim().split(':').collect();
         match fields[..] {
             [owner, first, count] if owner == name || owner == id => {
-                Some(Range { first: first.parse().ok()?, count: count.parse().ok().filter(|count| *count > 0)? })
+                Some(SubIdRange { first: first.parse().ok()?, count: count.parse().ok().filter(|count| *count > 0)? })
             }
             _ => None,
         }
     })
 }
 
-/// The highest id of a mapping, by its `/proc/PID/gid_map`.
-pub fn last(map: &str) -> u32 {
+/// Returns the highest in-namespace ID in a `/proc/PID/gid_map`.
+pub fn max_mapped_id(map: &str) -> u32 {
     let ends = map.lines().filter_map(|line| {
         let mut numbers = line.split_whitespace().map(|number| number.parse::<u32>().ok());
         let (inside, count) = (numbers.next()??, numbers.nth(1)??);
@@ -52,43 +52,52 @@ pub fn last(map: &str) -> u32 {
     ends.max().unwrap_or(0)
 }
 
-/// A process that stays outside and maps from there, which is the only place where the machine's helpers can.
-pub struct Mapper {
-    outside: Option<(Pid, OwnedFd)>,
+/// Writes the mappings from a child in the parent namespace, the only place where the setuid
+/// helpers work.
+pub struct IdMapper {
+    helper: Option<(Pid, OwnedFd)>,
     uid: Uid,
     gid: Gid,
 }
 
-impl Mapper {
-    /// Call it before the namespace is made, in a process with one thread.
+impl IdMapper {
+    /// Forks the helper. Call this while single-threaded and before creating the namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the child cannot be forked.
     pub fn start() -> Result<Self, Error> {
         let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
         let name = User::from_uid(uid).ok().flatten().map(|user| user.name).unwrap_or_default();
-        let read = |path: &str| range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw());
+        let read = |path: &str| find_range(&fs::read_to_string(path).unwrap_or_default(), &name, uid.as_raw());
         let (Some(uids), Some(gids)) = (read("/etc/subuid"), read("/etc/subgid")) else {
-            return Ok(Mapper { outside: None, uid, gid });
+            return Ok(IdMapper { helper: None, uid, gid });
         };
-        let step = || "start the process that maps users".into();
+        let step = || "start the ID mapping helper".into();
         let (wait, go) = pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(step)?;
         let target = std::process::id().to_string();
         match sys::process::fork().context(step)? {
-            ForkResult::Parent { child } => Ok(Mapper { outside: Some((child, go)), uid, gid }),
+            ForkResult::Parent { child } => Ok(IdMapper { helper: Some((child, go)), uid, gid }),
             ForkResult::Child => {
                 drop(go);
-                let mut told = [0];
-                let wanted = matches!(fs::File::from(wait).read(&mut told), Ok(1));
-                let mapped = wanted
-                    && map_from_outside("newuidmap", &target, uid.as_raw(), uids)
-                    && map_from_outside("newgidmap", &target, gid.as_raw(), gids);
+                let mut byte = [0];
+                let proceed = matches!(fs::File::from(wait).read(&mut byte), Ok(1));
+                let mapped = proceed
+                    && run_map_helper("newuidmap", &target, uid.as_raw(), uids)
+                    && run_map_helper("newgidmap", &target, gid.as_raw(), gids);
                 sys::process::exit(i32::from(!mapped))
             }
         }
     }
 
-    /// Call it right after the namespace was made.
+    /// Writes the mappings. Call this right after creating the namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `newgidmap` fails or the host forbids the mapping.
     pub fn map(self) -> Result<(), Error> {
         let step = || "map users into the user namespace".into();
-        if let Some((child, go)) = self.outside {
+        if let Some((child, go)) = self.helper {
             fs::File::from(go).write_all(b"\n").context(step)?;
             if matches!(waitpid(child, None).context(step)?, WaitStatus::Exited(_, 0)) {
                 return Ok(());
@@ -97,17 +106,18 @@ impl Mapper {
         if !fs::read_to_string("/proc/self/uid_map").context(step)?.trim().is_empty() {
             return Err(Error::Failed("newgidmap failed: check that /etc/subgid has the same user as /etc/subuid".into()));
         }
-        tracing::debug!("containers can have no other user than root; for others {HOW_TO_HAVE_MORE}");
-        // Who maps himself gives up changing his groups.
+        tracing::debug!("containers can run only as root; to allow other users, {SUBID_HINT}");
+        // An unprivileged process must deny `setgroups` before writing its own `gid_map`.
         let files = [("setgroups", "deny".to_owned()), ("uid_map", format!("0 {} 1", self.uid)), ("gid_map", format!("0 {} 1", self.gid))];
-        // Ubuntu grants the namespace and refuses this.
-        files.iter().try_for_each(|(file, text)| fs::write(format!("/proc/self/{file}"), text)).map_err(super::refused)
+        // Ubuntu allows creating the namespace but denies these writes.
+        files.iter().try_for_each(|(file, text)| fs::write(format!("/proc/self/{file}"), text)).map_err(super::userns_denied)
     }
 }
 
-/// Root inside is `own`, the others follow. The helpers check that the range is ours.
-fn map_from_outside(helper: &str, target: &str, own: u32, range: Range) -> bool {
-    let numbers = [0, own, 1, 1, range.first, range.count].map(|number| number.to_string());
+/// Maps root to `host_id` and IDs from 1 to `range`. The helper verifies that the user owns the
+/// range.
+fn run_map_helper(helper: &str, target: &str, host_id: u32, range: SubIdRange) -> bool {
+    let numbers = [0, host_id, 1, 1, range.first, range.count].map(|number| number.to_string());
     let status: io::Result<_> = Command::new(helper).arg(target).args(numbers).stdin(Stdio::null()).status();
     status.is_ok_and(|status| status.success())
 }
@@ -117,16 +127,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_id() {
+    fn finds_max_mapped_id() {
         for (map, expected) in
             [("         0          0 4294967295\n", 4_294_967_294), ("0 1000 1\n1 100000 65536\n", 65_536), ("0 1000 1\n", 0), ("", 0)]
         {
-            assert_eq!(last(map), expected, "{map}");
+            assert_eq!(max_mapped_id(map), expected, "{map}");
         }
     }
 
     #[test]
-    fn the_ids_set_aside_for_a_user() {
+    fn finds_subordinate_id_range() {
         let content = "# people\nann:100000:65536\n1001:165536:65536\nann:5:5\nbad:x:1\nempty:1:0\n";
         let rows = [
             ("ann", 1000, Some((100_000, 65_536))),
@@ -136,7 +146,7 @@ mod tests {
             ("empty", 1004, None),
         ];
         for (name, id, expected) in rows {
-            assert_eq!(range(content, name, id).map(|range| (range.first, range.count)), expected, "{name}");
+            assert_eq!(find_range(content, name, id).map(|range| (range.first, range.count)), expected, "{name}");
         }
     }
 }

@@ -1,11 +1,10 @@
-//! Containers for people who are not root: the process moves into a user namespace in which it is.
+//! Rootless mode: moves the process into a user namespace in which it is root.
 //!
-//! In: the data directory, the user's own rights. Out: a process that can mount, make namespaces and give files away, as far as the user's
-//! ids reach.
-//! Never: called when there are threads (the kernel moves none of them); a right of the machine that the user has not.
+//! There it can mount, create namespaces and chown within the user's subordinate IDs, without
+//! gaining host privileges. The kernel requires the process to be single-threaded when it enters.
 //!
-//! The namespaces are kept by a small process of their own (`holder`), so that containers survive the server here too: the next start finds
-//! that process in a file of the data directory and moves into the same namespaces.
+//! A holder process keeps the namespaces alive, so containers survive the server. The next start
+//! finds the holder through a record in the data directory and joins them.
 
 mod holder;
 mod ids;
@@ -32,177 +31,188 @@ use nix::{
 use super::process::{self, ProcessIdentity};
 use crate::{Error, bridge_netns, error::Context as _, mounts};
 
-/// In the data directory: who holds the namespaces. Locked by all who are in them.
+/// The file in the data directory that identifies the holder. Every process that uses the
+/// namespaces locks it.
 const RECORD: &str = "namespaces.json";
-/// Starts that may end between being found and being joined, before this one gives up.
-const ATTEMPTS: usize = 8;
-/// How long the holder may take to end, in milliseconds.
-const END_WAIT_MS: u16 = 5_000;
-/// All ids as they are: what a process sees that is in no user namespace of its own.
-const EVERYBODY: &str = "0 0 4294967295";
+/// Attempts to join, since the namespaces can be torn down between lookup and join.
+const MAX_ATTEMPTS: usize = 8;
+/// How long to wait for the holder to exit.
+const EXIT_TIMEOUT_MS: u16 = 5_000;
+/// The `uid_map` of the initial user namespace.
+const IDENTITY_MAP: &str = "0 0 4294967295";
 
-/// Whether this process is in a user namespace with other ids than the machine's. Some things need the machine's own root then.
-pub fn is_inside() -> bool {
-    static INSIDE: OnceLock<bool> = OnceLock::new();
-    *INSIDE.get_or_init(|| {
+/// Returns whether this process is in a user namespace with remapped IDs, and so lacks real root
+/// privileges.
+pub fn is_active() -> bool {
+    static ACTIVE: OnceLock<bool> = OnceLock::new();
+    *ACTIVE.get_or_init(|| {
         let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-        map.split_whitespace().collect::<Vec<_>>().join(" ") != EVERYBODY
+        map.split_whitespace().collect::<Vec<_>>().join(" ") != IDENTITY_MAP
     })
 }
 
-/// Whether a container can have this user and group; the error says what it takes.
-pub(crate) fn check(uid: u32, gid: u32) -> Result<(), String> {
-    let last = last_group();
-    if uid.max(gid) <= last {
+/// Checks that a container's UID and GID are mapped. The error says how to map more.
+pub(crate) fn check_ids(uid: u32, gid: u32) -> Result<(), String> {
+    let max_id = max_gid();
+    if uid.max(gid) <= max_id {
         return Ok(());
     }
-    Err(format!("there is no user {uid} with group {gid} here, the last one is {last}: {}", ids::HOW_TO_HAVE_MORE))
+    Err(format!("user {uid} or group {gid} is not mapped (the highest ID is {max_id}): {}", ids::SUBID_HINT))
 }
 
-/// The highest group that this process can name.
-pub fn last_group() -> u32 {
-    ids::last(&fs::read_to_string("/proc/self/gid_map").unwrap_or_default())
+/// Returns the highest GID mapped in this user namespace.
+pub fn max_gid() -> u32 {
+    ids::max_mapped_id(&fs::read_to_string("/proc/self/gid_map").unwrap_or_default())
 }
 
-/// Without root an overlay keeps its notes in attributes that every owner of a file may set. Begins with a comma, if there is one.
+/// Returns the suffix for overlayfs mount options. Rootless overlays store their metadata in
+/// `user.*` xattrs.
 pub fn overlay_option() -> &'static str {
-    if is_inside() { ",userxattr" } else { "" }
+    if is_active() { ",userxattr" } else { "" }
 }
 
-/// This program, to be executed again: the very file that runs, also when another one has taken its name.
-pub fn program() -> PathBuf {
-    match PROGRAM.get() {
+/// Returns a path for re-executing the running binary, even if it was replaced on disk.
+pub fn executable_path() -> PathBuf {
+    match EXECUTABLE.get() {
         Some(file) => PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd())),
         None => PathBuf::from("/proc/self/exe"),
     }
 }
 
-/// Opened after the move: the kernel copies no mount of a namespace that the process has left, and a shim needs a copy.
-static PROGRAM: OnceLock<File> = OnceLock::new();
+/// Opened after switching mount namespaces. Shims clone its mount, which the kernel allows only
+/// within the current namespace.
+static EXECUTABLE: OnceLock<File> = OnceLock::new();
 
-/// The stay in the namespaces.
-pub struct Stay {
+/// This process's use of the rootless namespaces.
+pub struct RootlessSession {
     record: File,
     directory: PathBuf,
-    /// If this process has started it.
-    way_out: Option<Child>,
+    /// Set if this process started `slirp4netns`.
+    slirp: Option<Child>,
 }
 
-/// Moves this process, which is not root and has one thread, into the namespaces of `directory` (existing, absolute); makes them if there
-/// are none.
+/// Moves this process into the namespaces of `directory`, creating them if needed.
+///
+/// The process must be single-threaded and not root. `directory` must exist and be absolute.
 ///
 /// # Errors
-/// One line that says what the machine forbids.
-pub fn enter(directory: &Path) -> Result<Stay, Error> {
-    let program = std::env::current_exe().context(|| "find this program".into())?;
+///
+/// Fails if the host forbids user namespaces, or the record or holder is inaccessible.
+pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
+    let executable = std::env::current_exe().context(|| "find the current executable".into())?;
     let path = directory.join(RECORD);
     let step = || format!("use {}", path.display());
-    let mut way_out = None;
-    for _ in 0..ATTEMPTS {
+    let mut slirp = None;
+    for _ in 0..MAX_ATTEMPTS {
         let mut record = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(&path).context(step)?;
-        let alone = match record.try_lock() {
+        let exclusive = match record.try_lock() {
             Ok(()) => true,
-            // Whoever makes the namespaces lets others in when they are there.
+            // The creator downgrades its lock once the namespaces exist.
             Err(TryLockError::WouldBlock) => record.lock_shared().map(|()| false).context(step)?,
             Err(TryLockError::Error(error)) => return Err(error).context(step),
         };
-        // The last one who left has removed it meanwhile: nobody would find what is written there.
+        // The last user unlinked the record in the meantime.
         if record.metadata().context(step)?.nlink() == 0 {
             continue;
         }
-        let known = read(&mut record).context(step)?;
-        match known.filter(|holder| matches!(holder.is_alive(), Ok(true))) {
+        let recorded = read_record(&mut record).context(step)?;
+        match recorded.filter(|holder| matches!(holder.is_alive(), Ok(true))) {
             Some(holder) => join(&holder)?,
-            None if alone => {
+            None if exclusive => {
                 let holder;
-                (holder, way_out) = make(|started| write(&mut record, started).context(step))?;
-                bridge_netns::is_behind(namespace(&holder, "net")?);
+                (holder, slirp) = create_namespaces(|started| write_record(&mut record, started).context(step))?;
+                bridge_netns::set_namespace(open_namespace(&holder, "net")?);
             }
             None => continue,
         }
         record.lock_shared().context(step)?;
-        let _ = PROGRAM.set(File::open(&program).context(|| format!("open {}", program.display()))?);
-        return Ok(Stay { record, directory: directory.to_owned(), way_out });
+        let _ = EXECUTABLE.set(File::open(&executable).context(|| format!("open {}", executable.display()))?);
+        return Ok(RootlessSession { record, directory: directory.to_owned(), slirp });
     }
-    Err(Error::Failed(format!("{}: others come and go too fast: try again", path.display())))
+    Err(Error::Failed(format!("{}: too much contention with other piecework processes; try again", path.display())))
 }
 
-impl Stay {
-    /// Ends the namespaces if nobody else is in them and nothing runs there. Call it last.
-    pub fn end(mut self) -> Result<(), Error> {
-        let step = || "end the namespaces".into();
+impl RootlessSession {
+    /// Tears down the namespaces unless another process or a sandbox uses them. Call this last.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the holder cannot be stopped or the record cannot be removed.
+    pub fn close(mut self) -> Result<(), Error> {
+        let step = || "tear down the rootless namespaces".into();
         if self.record.try_lock().is_err() || self.is_used().context(step)? {
             return Ok(());
         }
-        if let Some(holder) = read(&mut self.record).context(step)?
-            && let Some(handle) = holder.open().context(step)?
+        if let Some(holder) = read_record(&mut self.record).context(step)?
+            && let Some(pidfd) = holder.open().context(step)?
         {
-            process::send_signal(handle.as_fd(), libc::SIGKILL).context(step)?;
-            process::wait_ended(handle.as_fd(), END_WAIT_MS).context(step)?;
+            process::send_signal(pidfd.as_fd(), libc::SIGKILL).context(step)?;
+            process::wait_exit_blocking(pidfd.as_fd(), EXIT_TIMEOUT_MS).context(step)?;
             // Does nothing if it is another process's child.
             let _ = waitpid(Pid::from_raw(holder.pid), Some(WaitPidFlag::WNOHANG));
         }
-        if let Some(way_out) = &mut self.way_out {
-            // It has seen the end of the holder.
-            let handle = process::pidfd_open(way_out.id() as i32).context(step)?;
-            process::wait_ended(handle.as_fd(), END_WAIT_MS).context(step)?;
-            let _ = way_out.try_wait();
+        if let Some(slirp) = &mut self.slirp {
+            // It exits by itself after the holder.
+            let pidfd = process::pidfd_open(slirp.id() as i32).context(step)?;
+            process::wait_exit_blocking(pidfd.as_fd(), EXIT_TIMEOUT_MS).context(step)?;
+            let _ = slirp.try_wait();
         }
         fs::remove_file(self.directory.join(RECORD)).context(step)
     }
 
-    /// Sandboxes and prepared roots are mounts below the data directory. That may be a mount itself.
+    /// Checks for sandbox or rootfs mounts strictly below the data directory, which may itself be a
+    /// mount point.
     fn is_used(&self) -> io::Result<bool> {
-        Ok(mounts::current()?.iter().any(|mount| mount.mount_point.parent().is_some_and(|above| above.starts_with(&self.directory))))
+        Ok(mounts::current()?.iter().any(|mount| mount.mount_point.parent().is_some_and(|parent| parent.starts_with(&self.directory))))
     }
 }
 
-fn read(record: &mut File) -> io::Result<Option<ProcessIdentity>> {
+fn read_record(record: &mut File) -> io::Result<Option<ProcessIdentity>> {
     let mut text = String::new();
     record.rewind()?;
     record.read_to_string(&mut text)?;
-    // Empty: just made. Broken: a crash of the machine, and then there is no holder either.
+    // The record is empty if new, and corrupt after a host crash. In both cases there is no holder.
     Ok(serde_json::from_str(&text).ok())
 }
 
-fn write(record: &mut File, holder: &ProcessIdentity) -> io::Result<()> {
+fn write_record(record: &mut File, holder: &ProcessIdentity) -> io::Result<()> {
     record.set_len(0)?;
     record.rewind()?;
     record.write_all(serde_json::to_string(holder)?.as_bytes())
 }
 
-fn make(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
-    let mapper = ids::Mapper::start()?;
-    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(|error| refused(error.into()))?;
+fn create_namespaces(record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>) -> Result<(ProcessIdentity, Option<Child>), Error> {
+    let mapper = ids::IdMapper::start()?;
+    unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS).map_err(|error| userns_denied(error.into()))?;
     mapper.map()?;
-    // What the machine mounts later is seen here, not the other way round.
-    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).map_err(|error| refused(error.into()))?;
+    // Propagate mounts from the host, but not to it.
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).map_err(|error| userns_denied(error.into()))?;
     holder::start(record)
 }
 
-/// Administrators switch this off in several ways; all of them look the same from here.
-fn refused(source: io::Error) -> Error {
+/// User namespaces can be disabled in several ways that the error does not distinguish.
+fn userns_denied(source: io::Error) -> Error {
     Error::Unsupported(format!(
-        "containers need root or user namespaces, which this machine refuses ({source}): run piecework with sudo, ask for user namespaces (sysctl user.max_user_namespaces, \
+        "containers need root or user namespaces, which this host denies ({source}): run piecework with sudo, enable user namespaces (sysctl user.max_user_namespaces, \
          kernel.apparmor_restrict_unprivileged_userns), or start the server with --no-agent"
     ))
 }
 
 fn join(holder: &ProcessIdentity) -> Result<(), Error> {
-    let step = || "join the namespaces of containers that run".into();
-    let (user, mounts, pods) = (namespace(holder, "user")?, namespace(holder, "mnt")?, namespace(holder, "net")?);
-    let here = std::env::current_dir();
+    let step = || "join the existing rootless namespaces".into();
+    let (user, mounts, network) = (open_namespace(holder, "user")?, open_namespace(holder, "mnt")?, open_namespace(holder, "net")?);
+    let cwd = std::env::current_dir();
     setns(user.as_fd(), CloneFlags::CLONE_NEWUSER).context(step)?;
     setns(mounts.as_fd(), CloneFlags::CLONE_NEWNS).context(step)?;
-    // The kernel has put the process into the root directory.
-    if let Ok(here) = here {
-        std::env::set_current_dir(&here).context(|| format!("go back to {}", here.display()))?;
+    // `setns` reset the working directory to `/`.
+    if let Ok(cwd) = cwd {
+        std::env::set_current_dir(&cwd).context(|| format!("go back to {}", cwd.display()))?;
     }
-    bridge_netns::is_behind(pods);
+    bridge_netns::set_namespace(network);
     Ok(())
 }
 
-fn namespace(holder: &ProcessIdentity, kind: &str) -> Result<File, Error> {
+fn open_namespace(holder: &ProcessIdentity, kind: &str) -> Result<File, Error> {
     let path = format!("/proc/{}/ns/{kind}", holder.pid);
     File::open(&path).context(|| format!("open {path}"))
 }

@@ -1,7 +1,7 @@
-//! Making and removing the shared surroundings of a Pod's containers.
+//! Creates and removes Pod sandboxes: pinned namespaces, an address, a cgroup and `/etc` files.
 //!
-//! In: a sandbox specification. Out: pinned namespaces, an address, cgroup, `/etc` files, a record.
-//! Never: shows a sandbox before it is complete (`sandbox.json` is written last), or after its address may belong to another.
+//! A sandbox exists only while `sandbox.json` does. That record is written last and deleted before
+//! the address is released.
 
 pub(crate) mod dial;
 pub(super) mod namespaces;
@@ -18,12 +18,12 @@ use std::{
     sync::Arc,
 };
 
-use self::namespaces::Pins;
+use self::namespaces::PinnedNamespaces;
 use super::{
     cgroup::{Layout, hierarchy},
     cni,
-    containers::rootfs_pool::Roots,
-    network::{HostNetlink, Link, Network, Spare},
+    containers::rootfs_pool::RootfsPool,
+    network::{HostNetlink, Link, Network, PooledNetns},
     process::ProcessIdentity,
     rootless,
     shims::spawner::Spawner,
@@ -40,210 +40,234 @@ use tokio::time::Instant;
 
 /// The kernel's limit for a host name, in bytes.
 const MAX_HOSTNAME_BYTES: usize = 64;
-/// The beginning of `/etc/hosts`, to the letter as upstream's nodes write it: conformance tests look for the first line.
+/// The start of `/etc/hosts`, identical to the kubelet's. Conformance tests check the first line.
 const MANAGED_HOSTS: &str = "# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n\
     fe00::0\tip6-localnet\nfe00::0\tip6-mcastprefix\nfe00::1\tip6-allnodes\nfe00::2\tip6-allrouters\n";
-/// What stands above the machine's own file for Pods in its network.
+/// The header placed before the host's own `/etc/hosts` for host-network Pods.
 const HOST_NETWORK_HOSTS: &str = "# Kubernetes-managed hosts file (host network).\n";
 
-/// What all operations on sandboxes need.
+/// The host resources that sandbox operations use.
 #[derive(Clone, Copy)]
-pub struct Machine<'a> {
+pub struct HostContext<'a> {
     pub directories: &'a Directories,
     pub intents: &'a IntentFiles,
     pub layout: &'a Layout,
     pub network: &'a Network,
     pub spawner: &'a Spawner,
-    pub cni: Option<&'a cni::Places>,
-    pub roots: &'a Arc<Roots>,
+    pub cni: Option<&'a cni::CniPaths>,
+    pub roots: &'a Arc<RootfsPool>,
 }
 
-/// Reads a sandbox's record; `None` if there is no (complete) sandbox.
-pub fn record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
+/// Reads a sandbox's record. Returns `None` if the sandbox is missing or incomplete.
+///
+/// # Errors
+///
+/// Fails if the record is unreadable or invalid.
+pub fn read_record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
     records::read(&directory.join(records::SANDBOX)).context(|| format!("read sandbox {}", directory.display()))
 }
 
-/// Who holds the process namespace that the sandbox's containers share; `None` if nobody does.
-pub fn process_holder(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
-    let step = || format!("look for the holder of the process namespace of {}", directory.display());
+/// Returns the live pause process that holds the sandbox's shared PID namespace, if any.
+///
+/// # Errors
+///
+/// Fails if its record or liveness cannot be read.
+pub fn pause_process(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
+    let step = || format!("check the pause process of {}", directory.display());
     let holder: Option<ProcessIdentity> = records::read(&directory.join(records::PROCESSES)).context(step)?;
     let Some(holder) = holder else { return Ok(None) };
     Ok(holder.is_alive().context(step)?.then_some(holder))
 }
 
-/// Is all there that the containers join? Not after a reboot.
-fn complete(directory: &Path, pins: &Pins, spec: &SandboxSpec) -> Result<bool, Error> {
-    if !pins.complete() {
+/// Returns whether all of the sandbox's namespaces exist, which is not the case after a reboot.
+fn is_complete(directory: &Path, pins: &PinnedNamespaces, spec: &SandboxSpec) -> Result<bool, Error> {
+    if !pins.all_pinned() {
         return Ok(false);
     }
     if !spec.share_processes || spec.host_pid {
         return Ok(true);
     }
-    Ok(process_holder(directory)?.is_some())
+    Ok(pause_process(directory)?.is_some())
 }
 
-/// Makes the sandbox, or repairs it when its namespaces are gone (reboot). Idempotent.
-pub fn create(machine: Machine<'_>, spec: &SandboxSpec) -> Result<SandboxRecord, Error> {
-    if let Some((field, what)) = out_of_reach(machine.layout, spec).filter(|_| rootless::is_inside()) {
-        return Err(Error::Unsupported(format!("{field} needs {what}, which piecework has only as root")));
+/// Creates the sandbox, or repairs it if its namespaces are gone. Idempotent.
+///
+/// # Errors
+///
+/// Fails if the spec needs root in rootless mode or a setup step fails.
+pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord, Error> {
+    if let Some((field, requirement)) = unsupported_rootless_field(host.layout, spec).filter(|_| rootless::is_active()) {
+        return Err(Error::Unsupported(format!("{field} needs {requirement}; run piecework as root")));
     }
-    let directory = machine.directories.sandbox(&spec.id)?;
-    let pins = Pins::of(&directory, spec);
-    let existing = record(&directory)?;
+    let directory = host.directories.sandbox(&spec.id)?;
+    let pins = PinnedNamespaces::from_spec(&directory, spec);
+    let existing = read_record(&directory)?;
     if let Some(record) = &existing
-        && complete(&directory, &pins, spec)?
+        && is_complete(&directory, &pins, spec)?
     {
         return Ok(record.clone());
     }
-    let containers = machine.directories.containers(&spec.id)?;
-    let tried_before = directory.exists();
-    tmpfs::make_directory(machine.directories, &containers)?;
-    // Half a set-up of an earlier attempt.
-    cni::delete(machine.directories, &spec.id, &pins.network())?;
-    machine.network.spares.give_up(&spec.id);
-    if tried_before {
-        if let Some(number) = pins.network_number() {
-            // Whoever is left in there must not answer for the address that the new one gets.
-            machine.network.cut_off(number)?;
+    let containers = host.directories.containers(&spec.id)?;
+    let is_retry = directory.exists();
+    tmpfs::create_sandbox_directory(host.directories, &containers)?;
+    // Clean up after any earlier partial attempt.
+    cni::delete(host.directories, &spec.id, &pins.network())?;
+    host.network.netns_pool.disqualify(&spec.id);
+    if is_retry {
+        if let Some(inode) = pins.network_inode() {
+            // The old namespace must not respond to the new one's address.
+            host.network.disconnect(inode)?;
         }
         pins.release()?;
         shared_memory::release(&directory)?;
         shared_etc::release(&directory)?;
     }
-    let cgroup = machine.directories.cgroup_sandbox(&spec.id);
-    hierarchy::create_parent(machine.layout, &cgroup)?;
-    hierarchy::limit_sandbox(machine.layout, &cgroup, &spec.resources)?;
-    let recorded = existing.and_then(|record| record.on_bridge());
-    let address = if spec.own_network { Some(machine.network.reserve(recorded)?) } else { None };
-    let made = make(machine, spec, &directory, &pins, address);
-    match made {
+    let cgroup = host.directories.cgroup_sandbox(&spec.id);
+    hierarchy::create_parent(host.layout, &cgroup)?;
+    hierarchy::apply_sandbox_limits(host.layout, &cgroup, &spec.resources)?;
+    let recorded = existing.and_then(|record| record.bridge_address());
+    let address = if spec.own_network { Some(host.network.reserve(recorded)?) } else { None };
+    let result = set_up(host, spec, &directory, &pins, address);
+    match result {
         Ok(record) => Ok(record),
         Err(error) => {
-            // The error that stopped the creation is the one to report; what cannot be removed now is collected at the next start.
+            // Report the original error. Anything that cannot be removed now is cleaned up at the
+            // next start.
             let _ = match address.filter(|_| recorded.is_none()) {
-                Some(new) => tear_down_unrecorded(machine, &spec.id, &directory, new),
-                None => tear_down(machine, &spec.id, &directory, address),
+                Some(new) => tear_down_unrecorded(host, &spec.id, &directory, new),
+                None => tear_down(host, &spec.id, &directory, address),
             };
             Err(error)
         }
     }
 }
 
-/// No later removal knows of an address that is in no record: it is freed also if the rest fails, as without file descriptors.
-fn tear_down_unrecorded(machine: Machine<'_>, id: &str, directory: &Path, address: Ipv4Addr) -> Result<(), Error> {
-    let pins = Pins::all(directory);
-    if let Some(namespace) = pins.network_number() {
-        machine.network.leave_behind(address, namespace);
+/// Tears down a sandbox whose address is not recorded. The address is released even if the rest
+/// fails, for example with `EMFILE`, since a later removal would not find it.
+fn tear_down_unrecorded(host: HostContext<'_>, id: &str, directory: &Path, address: Ipv4Addr) -> Result<(), Error> {
+    let pins = PinnedNamespaces::all(directory);
+    if let Some(namespace) = pins.network_inode() {
+        host.network.track_lingering(address, namespace);
     }
-    let removed = tear_down(machine, id, directory, None);
-    // A namespace that stays would answer for the address. This takes no descriptor.
+    let removed = tear_down(host, id, directory, None);
+    // A surviving namespace would still respond to the address. Unpinning needs no fd.
     pins.release()?;
-    machine.network.release(address);
+    host.network.release(address);
     removed
 }
 
-/// A field that a Pod cannot have from a server which is not root, and what it would take.
-fn out_of_reach(layout: &Layout, spec: &SandboxSpec) -> Option<(&'static str, &'static str)> {
-    let machine = "the machine's own namespaces";
+/// Returns a Pod field that rootless mode cannot support, and what it requires.
+fn unsupported_rootless_field(layout: &Layout, spec: &SandboxSpec) -> Option<(&'static str, &'static str)> {
+    let host = "the host's namespaces";
     [
-        (spec.host_pid, "hostPID", machine),
-        (spec.host_ipc, "hostIPC", machine),
+        (spec.host_pid, "hostPID", host),
+        (spec.host_ipc, "hostIPC", host),
         (spec.share_processes && *layout == Layout::Absent, "shareProcessNamespace", "cgroups"),
     ]
     .into_iter()
-    .find_map(|(asked, field, what)| asked.then_some((field, what)))
+    .find_map(|(requested, field, requirement)| requested.then_some((field, requirement)))
 }
 
-fn make(
-    machine: Machine<'_>,
+fn set_up(
+    host: HostContext<'_>,
     spec: &SandboxSpec,
     directory: &Path,
-    pins: &Pins,
+    pins: &PinnedNamespaces,
     address: Option<Ipv4Addr>,
 ) -> Result<SandboxRecord, Error> {
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
     let mut host_netlink = HostNetlink::open()?;
-    let cni = machine.cni.filter(|_| spec.own_network);
-    let link = if cni.is_some() { Link::Services } else { Link::Whole };
-    // Before the pins, which say whether the sandbox is complete.
-    shared_memory::make(directory, spec)?;
-    let spare = if spec.own_network && link == Link::Whole { machine.network.take_spare(&mut host_netlink) } else { None };
-    let enter = || machine.network.move_in(spare.as_ref()?, address?);
-    let inside = |is_there: bool| {
-        if let Some(address) = address.filter(|_| !is_there) {
-            machine.network.attach(link, address, &mut host_netlink)?;
+    let cni = host.cni.filter(|_| spec.own_network);
+    let link = if cni.is_some() { Link::Services } else { Link::Primary };
+    // Do this before pinning the namespaces, which marks the sandbox as complete.
+    shared_memory::create(directory, spec)?;
+    let pooled = if spec.own_network && link == Link::Primary { host.network.take_pooled(&mut host_netlink) } else { None };
+    let enter = || host.network.enter_pooled(pooled.as_ref()?, address?);
+    let configure = |is_reused: bool| {
+        if let Some(address) = address.filter(|_| !is_reused) {
+            host.network.attach(link, address, &mut host_netlink)?;
         }
-        if spec.own_network && !is_there {
-            sysctls::set_usual();
+        if spec.own_network && !is_reused {
+            sysctls::set_defaults();
         }
         sysctls::set(spec)
     };
-    let made = pins.make(&hostname, enter, inside)?.unwrap_or_else(Instant::now);
-    if link == Link::Whole {
-        machine.network.spares.lend(spec, made);
+    let netns_created_at = pins.create(&hostname, enter, configure)?.unwrap_or_else(Instant::now);
+    if link == Link::Primary {
+        host.network.netns_pool.register(spec, netns_created_at);
     }
-    let given = cni.map(|places| cni::add(places, machine.directories, spec, &pins.network())).transpose()?;
-    let (address, for_services) = if given.is_some() { (given, address) } else { (address, None) };
-    let record = SandboxRecord { spec: spec.clone(), address, created_at: clock::now(), etc: etc(spec, address), for_services };
+    let cni_address = cni.map(|paths| cni::add(paths, host.directories, spec, &pins.network())).transpose()?;
+    let (address, services_address) = if cni_address.is_some() { (cni_address, address) } else { (address, None) };
+    let record = SandboxRecord { spec: spec.clone(), address, created_at: clock::now(), etc: etc_files(spec, address), services_address };
     shared_etc::create(directory, &record)?;
     if spec.share_processes && !spec.host_pid {
-        hold_processes(machine, &spec.id, directory)?;
+        start_pause(host, &spec.id, directory)?;
     }
     records::write(&directory.join(records::SANDBOX), &record, false).context(|| "write sandbox.json".into())?;
     Ok(record)
 }
 
-/// The files below `/etc` that all containers of a Pod get over their image's.
-pub(crate) fn etc(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
+/// Returns the `/etc` files that are mounted into each of the Pod's containers.
+pub(crate) fn etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> Vec<EtcFile> {
     let hostname: String = spec.hostname.chars().take(MAX_HOSTNAME_BYTES).collect();
-    let resolver = spec.resolv_conf.clone().unwrap_or_else(|| resolver::of_machine(spec.own_network));
-    let files = [("hostname", format!("{hostname}\n")), ("hosts", hosts(spec, &hostname, address)), ("resolv.conf", resolver)];
+    let resolver = spec.resolv_conf.clone().unwrap_or_else(|| resolver::host_resolv_conf(spec.own_network));
+    let files = [("hostname", format!("{hostname}\n")), ("hosts", hosts_file(spec, &hostname, address)), ("resolv.conf", resolver)];
     files.map(|(name, content)| EtcFile { target: format!("/etc/{name}"), content }).into()
 }
 
-/// Starts the process that holds the process namespace, and returns when it is recorded.
-fn hold_processes(machine: Machine<'_>, id: &str, directory: &Path) -> Result<(), Error> {
-    let report = machine.spawner.pause(directory, &machine.directories.cgroup_pause(id))?;
-    let mut told = [0];
-    match File::from(report).read(&mut told) {
+/// Starts the pause process and waits until it is recorded.
+fn start_pause(host: HostContext<'_>, id: &str, directory: &Path) -> Result<(), Error> {
+    let report = host.spawner.start_pause(directory, &host.directories.cgroup_pause(id))?;
+    let mut byte = [0];
+    match File::from(report).read(&mut byte) {
         Ok(1) => Ok(()),
-        _ => Err(Error::Failed("the process that holds a Pod's process namespace could not be started: see spawner.log".into())),
+        _ => Err(Error::Failed("failed to start the Pod's pause process: see spawner.log".into())),
     }
 }
 
-/// Removes the (containerless) sandbox with all traces. Idempotent.
-pub fn tear_down(machine: Machine<'_>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
-    hierarchy::discard(machine.layout, &machine.directories.cgroup_sandbox(id))?;
-    // What is not given back now is told in its own record, which outlives the rest.
-    let network = Pins::all(directory).network();
-    let given_back = cni::delete(machine.directories, id, &network);
-    discard(machine, directory, address, machine.network.spares.ended(id, &network))?;
-    given_back
+/// Removes all resources of a sandbox that has no containers. Idempotent.
+///
+/// # Errors
+///
+/// Fails if a resource cannot be released or a CNI plugin fails.
+pub fn tear_down(host: HostContext<'_>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
+    hierarchy::discard(host.layout, &host.directories.cgroup_sandbox(id))?;
+    // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
+    let network = PinnedNamespaces::all(directory).network();
+    let cni_result = cni::delete(host.directories, id, &network);
+    discard(host, directory, address, host.network.netns_pool.reclaim(id, &network))?;
+    cni_result
 }
 
-/// Lets go of namespaces and address and deletes the directory. `spare`: its network namespace, if another Pod may get it.
-pub fn discard(machine: Machine<'_>, directory: &Path, address: Option<Ipv4Addr>, spare: Option<Spare>) -> Result<(), Error> {
-    let pins = Pins::all(directory);
-    if let Some(address) = address.filter(|_| spare.is_none())
-        && let Some(namespace) = pins.network_number()
+/// Releases the namespaces and address and deletes the directory. `pooled` is the network
+/// namespace, if it is reusable.
+///
+/// # Errors
+///
+/// Fails if unmounting or deleting fails.
+pub fn discard(host: HostContext<'_>, directory: &Path, address: Option<Ipv4Addr>, pooled: Option<PooledNetns>) -> Result<(), Error> {
+    let pins = PinnedNamespaces::all(directory);
+    if let Some(address) = address.filter(|_| pooled.is_none())
+        && let Some(namespace) = pins.network_inode()
     {
-        machine.network.leave_behind(address, namespace);
+        host.network.track_lingering(address, namespace);
     }
     pins.release()?;
     shared_memory::release(directory)?;
     shared_etc::release(directory)?;
-    tmpfs::forget(machine.intents, directory, |root, secluded| machine.roots.give_back(root, secluded))?;
+    tmpfs::remove_containers(host.intents, directory, |root, isolated| host.roots.release(root, isolated))?;
     let record = directory.join(records::SANDBOX);
     match fs::remove_file(&record) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),
         _ => {}
     }
-    // Without a record: once the address is free another sandbox may have it, and a repeated removal must not take it away.
+    // Release the address only after the record is gone, so that a retry cannot take it from its
+    // next owner.
     if let Some(address) = address {
-        if let Some(spare) = spare {
-            machine.network.move_out(spare, address);
+        if let Some(pooled) = pooled {
+            host.network.recycle(pooled, address);
         }
-        machine.network.release(address);
+        host.network.release(address);
     }
     match remove_tree(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", directory.display())),
@@ -251,19 +275,19 @@ pub fn discard(machine: Machine<'_>, directory: &Path, address: Option<Ipv4Addr>
     }
 }
 
-fn hosts(spec: &SandboxSpec, hostname: &str, address: Option<Ipv4Addr>) -> String {
+fn hosts_file(spec: &SandboxSpec, hostname: &str, address: Option<Ipv4Addr>) -> String {
     let mut text = String::from(MANAGED_HOSTS);
     match (address, &spec.domain) {
         (Some(address), Some(domain)) => {
-            // The host name may be the whole name already (`setHostnameAsFQDN`).
-            let first = hostname.strip_suffix(domain.as_str()).and_then(|first| first.strip_suffix('.')).unwrap_or(hostname);
-            text.push_str(&format!("{address}\t{first}.{domain}\t{first}\n"));
+            // The hostname may already be fully qualified (`setHostnameAsFQDN`).
+            let short_name = hostname.strip_suffix(domain.as_str()).and_then(|short_name| short_name.strip_suffix('.')).unwrap_or(hostname);
+            text.push_str(&format!("{address}\t{short_name}.{domain}\t{short_name}\n"));
         }
         (Some(address), None) => text.push_str(&format!("{address}\t{hostname}\n")),
-        // With the host's network, its own names hold.
+        // Host-network Pods use the host's entries.
         (None, _) => {
-            if let Ok(own) = fs::read_to_string("/etc/hosts") {
-                text = format!("{HOST_NETWORK_HOSTS}{own}");
+            if let Ok(host_entries) = fs::read_to_string("/etc/hosts") {
+                text = format!("{HOST_NETWORK_HOSTS}{host_entries}");
             }
         }
     }
@@ -279,17 +303,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_finds_itself() {
+    fn hosts_file_contains_the_pod() {
         let address = Some(Ipv4Addr::new(10, 1, 2, 3));
         let mut spec = SandboxSpec::default();
-        let plain = hosts(&spec, "web-0", address);
+        let plain = hosts_file(&spec, "web-0", address);
         assert!(plain.starts_with("# Kubernetes-managed hosts file.\n127.0.0.1\tlocalhost\n"), "{plain}");
         assert!(plain.ends_with("fe00::2\tip6-allrouters\n10.1.2.3\tweb-0\n"), "{plain}");
-        assert!(hosts(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
+        assert!(hosts_file(&spec, "web-0", None).starts_with("# Kubernetes-managed hosts file"));
         spec.domain = Some("web.default.svc.cluster.local".into());
         spec.hosts = vec!["10.9.9.9\tother".into()];
         for hostname in ["web-0", "web-0.web.default.svc.cluster.local"] {
-            let text = hosts(&spec, hostname, address);
+            let text = hosts_file(&spec, hostname, address);
             assert!(text.ends_with("10.1.2.3\tweb-0.web.default.svc.cluster.local\tweb-0\n10.9.9.9\tother\n"), "{text}");
         }
     }

@@ -1,9 +1,8 @@
-//! A sandbox's network, ipc and uts namespaces: made on an `namespace_scope`, kept by bind mounts.
+//! A sandbox's network, IPC and UTS namespaces, pinned by bind mounts.
 //!
-//! In: a hostname and what to set up inside, perhaps a network namespace that another sandbox has had. Out: files that pin the namespaces,
-//! for containers to join.
-//! Never: changes a namespace of the agent; keeps a process: a pinned namespace costs no memory, has nothing that can be killed, and is
-//! still there after the agent is gone. Its price is up to three lines in the host's mount table.
+//! Unlike a pause process, a pin uses no memory, cannot be killed and outlives the agent. It costs
+//! one entry in the host's mount table. Creation runs in a `namespace_scope`, which leaves the
+//! agent's namespaces unchanged.
 
 use std::{
     fs::{self, File},
@@ -23,35 +22,35 @@ use crate::{Error, SandboxSpec, error::Context as _, namespace_scope};
 const NETWORK: &str = "net";
 const IPC: &str = "ipc";
 const KINDS: &[&str] = &[IPC, "uts", NETWORK];
-/// Before the kind in the name of a pin.
+/// The file name prefix of a pin.
 const PREFIX: &str = "namespace-";
-/// Magic number of the filesystem that namespaces are files of.
+/// The magic number of nsfs.
 const NSFS_MAGIC: FsType = FsType(0x6e73_6673);
 
 /// The files that pin a sandbox's namespaces.
 #[derive(Debug, Clone)]
-pub struct Pins {
+pub struct PinnedNamespaces {
     directory: PathBuf,
     kinds: Vec<&'static str>,
 }
 
-impl Pins {
-    /// Those of a sandbox that is made as `spec` says.
-    pub fn of(sandbox: &Path, spec: &SandboxSpec) -> Self {
-        let wanted = |kind: &str| match kind {
+impl PinnedNamespaces {
+    /// Returns the pins that `spec` requires.
+    pub fn from_spec(sandbox: &Path, spec: &SandboxSpec) -> Self {
+        let is_needed = |kind: &str| match kind {
             NETWORK => spec.own_network,
             IPC => !spec.host_ipc,
             _ => true,
         };
-        Pins { directory: sandbox.to_owned(), kinds: KINDS.iter().copied().filter(|kind| wanted(kind)).collect() }
+        PinnedNamespaces { directory: sandbox.to_owned(), kinds: KINDS.iter().copied().filter(|kind| is_needed(kind)).collect() }
     }
 
-    /// All that there may be.
+    /// Returns all possible pins.
     pub fn all(sandbox: &Path) -> Self {
-        Pins { directory: sandbox.to_owned(), kinds: KINDS.to_vec() }
+        PinnedNamespaces { directory: sandbox.to_owned(), kinds: KINDS.to_vec() }
     }
 
-    /// The file that pins the network namespace.
+    /// Returns the path of the network namespace's pin.
     pub fn network(&self) -> PathBuf {
         self.pin(NETWORK)
     }
@@ -60,59 +59,69 @@ impl Pins {
         self.directory.join(format!("{PREFIX}{kind}"))
     }
 
-    /// Kind and file of each.
+    /// Returns the kind and path of each pin.
     pub fn paths(&self) -> Vec<(String, PathBuf)> {
         self.kinds.iter().map(|kind| ((*kind).to_owned(), self.pin(kind))).collect()
     }
 
-    /// Are all in place? Not after a reboot.
-    pub fn complete(&self) -> bool {
+    /// Returns whether every namespace is mounted, which is not the case after a reboot.
+    pub fn all_pinned(&self) -> bool {
         self.paths().iter().all(|(_, path)| is_namespace(path))
     }
 
-    /// The kernel's number of the network namespace; `None`: it is not pinned.
-    pub fn network_number(&self) -> Option<u64> {
+    /// Returns the network namespace's inode number, or `None` if it is not pinned.
+    pub fn network_inode(&self) -> Option<u64> {
         let pin = self.network();
         if is_namespace(&pin) { fs::metadata(pin).ok().map(|file| file.ino()) } else { None }
     }
 
-    /// Makes the namespaces. `enter` may bring the thread into a network namespace that is there already, and says what is known of it;
-    /// that is returned. `inside` runs in all of them, and hears whether the network is such a one.
-    pub fn make<T: Send>(
+    /// Creates and pins the namespaces, and returns the result of `enter`.
+    ///
+    /// `enter` returns `Some` if it joined an existing network namespace. `configure` runs inside
+    /// the namespaces and receives whether that happened.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a namespace cannot be created or pinned, or if `configure` fails.
+    pub fn create<T: Send>(
         &self,
         hostname: &str,
         enter: impl FnOnce() -> Option<T> + Send,
-        inside: impl FnOnce(bool) -> Result<(), Error> + Send,
+        configure: impl FnOnce(bool) -> Result<(), Error> + Send,
     ) -> Result<Option<T>, Error> {
         let work = || {
             let entered = enter();
-            let is_there = |kind: &str| kind == NETWORK && entered.is_some();
+            let is_reused = |kind: &str| kind == NETWORK && entered.is_some();
             let mut flags = CloneFlags::CLONE_NEWUTS;
             for (kind, flag) in [(IPC, CloneFlags::CLONE_NEWIPC), (NETWORK, CloneFlags::CLONE_NEWNET)] {
-                if self.kinds.contains(&kind) && !is_there(kind) {
+                if self.kinds.contains(&kind) && !is_reused(kind) {
                     flags |= flag;
                 }
             }
-            unshare(flags).context(|| "make namespaces".into())?;
+            unshare(flags).context(|| "create namespaces".into())?;
             nix::unistd::sethostname(hostname).context(|| format!("set hostname {hostname:?}"))?;
             for (kind, path) in self.paths() {
-                File::create(&path).context(|| format!("make {}", path.display()))?;
-                let own = format!("/proc/thread-self/ns/{kind}");
-                mount(Some(own.as_str()), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
+                File::create(&path).context(|| format!("create {}", path.display()))?;
+                let source = format!("/proc/thread-self/ns/{kind}");
+                mount(Some(source.as_str()), &path, None::<&str>, MsFlags::MS_BIND, None::<&str>)
                     .context(|| format!("pin namespace {}", path.display()))?;
             }
-            inside(entered.is_some())?;
+            configure(entered.is_some())?;
             Ok(entered)
         };
-        namespace_scope::make(&self.kinds, work).context(|| "make namespaces".into())?
+        namespace_scope::run(&self.kinds, work).context(|| "create namespaces".into())?
     }
 
-    /// Lets go of the namespaces; the kernel removes them with their last process.
+    /// Unpins the namespaces. The kernel destroys them when their last process exits.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a pin cannot be unmounted or deleted.
     pub fn release(&self) -> Result<(), Error> {
         for kind in KINDS {
             let path = self.pin(kind);
             match umount2(&path, MntFlags::MNT_DETACH) {
-                // EINVAL: no mount, as after a reboot or half a set-up.
+                // `EINVAL` means not mounted, as after a reboot or a partial setup.
                 Ok(()) | Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => {}
                 Err(error) => return Err(error).context(|| format!("unmount {}", path.display())),
             }
@@ -128,7 +137,7 @@ impl Pins {
     }
 }
 
-/// Not a plain file on which a namespace was, or is still to be mounted.
+/// Returns whether a namespace is mounted on `pin`.
 fn is_namespace(pin: &Path) -> bool {
     statfs(pin).is_ok_and(|status| status.filesystem_type() == NSFS_MAGIC)
 }

@@ -37,6 +37,10 @@ pub fn path(directory: &Path, file: &EtcFile) -> PathBuf {
 }
 
 /// Mounts the tmpfs and writes the files, if the sandbox shares them.
+///
+/// # Errors
+///
+/// Fails if mounting or writing fails.
 pub fn create(sandbox: &Path, record: &SandboxRecord) -> Result<(), Error> {
     if !record.spec.share_memory {
         return Ok(());
@@ -55,6 +59,10 @@ pub fn create(sandbox: &Path, record: &SandboxRecord) -> Result<(), Error> {
 }
 
 /// Restores a file in place. Running containers never see it empty.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written, for example because a container holds a lease.
 pub fn restore(path: &Path, content: &str) -> io::Result<()> {
     // Non-blocking, because a container can hold a lease on the file.
     let mut file = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(path)?;
@@ -63,6 +71,10 @@ pub fn restore(path: &Path, content: &str) -> io::Result<()> {
 }
 
 /// Unmounts and removes the directory. Idempotent.
+///
+/// # Errors
+///
+/// Fails if unmounting or deleting fails.
 pub fn release(sandbox: &Path) -> Result<(), Error> {
     shared_memory::remove_mount(&sandbox.join(NAME))
 }

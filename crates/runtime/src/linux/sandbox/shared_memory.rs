@@ -1,7 +1,7 @@
-//! `/dev/shm` of a Pod: one filesystem in memory that all its containers have, and that a restarted one finds as it left it.
+//! The Pod-wide `/dev/shm` tmpfs, which is shared by containers and survives their restarts.
 //!
-//! In: the sandbox's directory and specification. Out: a mount below that directory, which shims copy into containers.
-//! Never: one for a Pod that does not ask for it. A container's own costs nothing to let go of, and that is enough for most Pods.
+//! It is mounted in the sandbox's directory only if the spec asks for it. Most Pods use a
+//! per-container tmpfs, which is cheaper to tear down.
 
 use std::{
     fs, io,
@@ -15,37 +15,49 @@ use nix::{
 
 use crate::{Error, SandboxSpec, error::Context as _, shim::confinement::SHARED_MEMORY};
 
-/// In the sandbox's directory.
+/// The mount point's name in the sandbox's directory.
 const NAME: &str = "shared-memory";
 
-/// Where it is. `None`: each container has its own, or all have the machine's.
-pub fn place(sandbox: &Path, spec: &SandboxSpec) -> Option<PathBuf> {
+/// Returns the mount point, or `None` if containers use a private `/dev/shm` or the host's.
+pub fn mount_point(sandbox: &Path, spec: &SandboxSpec) -> Option<PathBuf> {
     (spec.share_memory && !spec.host_ipc).then(|| sandbox.join(NAME))
 }
 
-/// Makes it, if there is to be one.
-pub fn make(sandbox: &Path, spec: &SandboxSpec) -> Result<(), Error> {
-    let Some(place) = place(sandbox, spec) else { return Ok(()) };
-    let step = || format!("mount {}", place.display());
+/// Mounts the tmpfs if the sandbox needs one.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be created or mounted.
+pub fn create(sandbox: &Path, spec: &SandboxSpec) -> Result<(), Error> {
+    let Some(mount_point) = mount_point(sandbox, spec) else { return Ok(()) };
+    let step = || format!("mount {}", mount_point.display());
     let (_, kind, flags, options) = SHARED_MEMORY;
-    fs::create_dir(&place).context(step)?;
-    mount(Some(kind), &place, Some(kind), flags, Some(options)).context(step)
+    fs::create_dir(&mount_point).context(step)?;
+    mount(Some(kind), &mount_point, Some(kind), flags, Some(options)).context(step)
 }
 
-/// Lets go of it, if there is one; what is in it goes with the last container that has it.
+/// Unmounts the tmpfs, if any. Its contents are freed when the last container exits.
+///
+/// # Errors
+///
+/// See [`remove_mount`].
 pub fn release(sandbox: &Path) -> Result<(), Error> {
     remove_mount(&sandbox.join(NAME))
 }
 
-/// Detaches the mount at `place` and removes the directory. Idempotent.
-pub fn remove_mount(place: &Path) -> Result<(), Error> {
-    match umount2(place, MntFlags::MNT_DETACH) {
-        // EINVAL: no mount, as after half a set-up.
+/// Detaches the mount at `mount_point` and removes the directory. Idempotent.
+///
+/// # Errors
+///
+/// Fails if unmounting or deleting fails.
+pub fn remove_mount(mount_point: &Path) -> Result<(), Error> {
+    match umount2(mount_point, MntFlags::MNT_DETACH) {
+        // `EINVAL` means not mounted, as after a partial setup.
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => {}
-        Err(error) => return Err(error).context(|| format!("unmount {}", place.display())),
+        Err(error) => return Err(error).context(|| format!("unmount {}", mount_point.display())),
     }
-    match fs::remove_dir(place) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", place.display())),
+    match fs::remove_dir(mount_point) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error).context(|| format!("delete {}", mount_point.display())),
         _ => Ok(()),
     }
 }

@@ -1,53 +1,56 @@
-//! Kernel parameters of a Pod's own namespaces.
+//! Sets a Pod's sysctls from a thread inside its namespaces.
 //!
-//! In: names and values; called on a thread that is in the Pod's namespaces. Out: values set.
-//! Never: changes a parameter that the Pod's namespaces do not have of their own.
+//! Only sysctls that belong to one of the Pod's private namespaces are accepted.
 
 use std::{fs, path::PathBuf};
 
 use crate::{Error, SandboxSpec, error::Context as _, linux::rootless};
 
-/// The highest group that may use ping.
-const LAST_PINGING_GROUP: u32 = i32::MAX as u32;
+/// The highest GID that `ping_group_range` accepts.
+const MAX_PING_GID: u32 = i32::MAX as u32;
 
-/// For a new network namespace, as containerd has it: there programs need no rights for low ports and for ping.
-pub fn set_usual() {
-    let pinging = format!("0 {}", rootless::last_group().min(LAST_PINGING_GROUP));
-    for (path, value) in [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", pinging.as_str())]
+/// Allows unprivileged low ports and ping in a new network namespace, like containerd.
+pub fn set_defaults() {
+    let ping_range = format!("0 {}", rootless::max_gid().min(MAX_PING_GID));
+    for (path, value) in [("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"), ("/proc/sys/net/ipv4/ping_group_range", ping_range.as_str())]
     {
-        // Nobody asked for it, and some machines do not let us.
+        // Best effort, since some hosts forbid this.
         if let Err(error) = fs::write(path, value) {
-            tracing::debug!(path, value, %error, "a kernel parameter stays as it is");
+            tracing::debug!(path, value, %error, "failed to set a default sysctl");
         }
     }
 }
 
-/// Sets those that the Pod asks for.
+/// Sets the sysctls in `spec`.
+///
+/// # Errors
+///
+/// Fails if a sysctl is not private to the Pod or the kernel rejects it.
 pub fn set(spec: &SandboxSpec) -> Result<(), Error> {
     for (name, value) in &spec.sysctls {
-        let path = file(name, spec).map_err(Error::Failed)?;
+        let path = sysctl_path(name, spec).map_err(Error::Failed)?;
         fs::write(&path, value).context(|| format!("set {name} to {value:?}"))?;
     }
     Ok(())
 }
 
-/// The file of a parameter, which is one of the namespaces that this sandbox has of its own.
-fn file(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
-    // Both spellings are in use; with slashes dots are part of names.
+/// Returns a sysctl's `/proc/sys` path if it is private to the sandbox.
+fn sysctl_path(name: &str, spec: &SandboxSpec) -> Result<PathBuf, String> {
+    // Either separator is allowed. With slashes, dots are literal.
     let parts: Vec<&str> = if name.contains('/') { name.split('/').collect() } else { name.split('.').collect() };
     if parts.iter().any(|part| part.is_empty() || *part == "." || *part == "..") {
-        return Err(format!("kernel parameter {name:?} is not a name"));
+        return Err(format!("invalid sysctl name {name:?}"));
     }
-    let of_ipc = ["shmmax", "shmall", "shmmni", "shm_rmid_forced", "msgmax", "msgmnb", "msgmni", "sem", "auto_msgmni"];
-    let (own, what) = match parts[..] {
+    let ipc_sysctls = ["shmmax", "shmall", "shmmni", "shm_rmid_forced", "msgmax", "msgmnb", "msgmni", "sem", "auto_msgmni"];
+    let (is_private, namespace) = match parts[..] {
         ["net", _, ..] => (spec.own_network, "network"),
         ["fs", "mqueue", _] => (!spec.host_ipc, "IPC namespace"),
-        ["kernel", name] if of_ipc.contains(&name) => (!spec.host_ipc, "IPC namespace"),
+        ["kernel", name] if ipc_sysctls.contains(&name) => (!spec.host_ipc, "IPC namespace"),
         ["kernel", "domainname"] => (true, ""),
-        _ => return Err(format!("kernel parameter {name:?} belongs to the whole machine")),
+        _ => return Err(format!("sysctl {name:?} is not namespaced")),
     };
-    if !own {
-        return Err(format!("kernel parameter {name:?} would be the machine's: the Pod shares its {what}"));
+    if !is_private {
+        return Err(format!("sysctl {name:?} is not allowed because the Pod shares the host's {namespace}"));
     }
     Ok(["/proc/sys"].iter().chain(&parts).collect())
 }
@@ -57,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_parameters_of_own_namespaces() {
+    fn accepts_only_sysctls_of_private_namespaces() {
         let own = SandboxSpec { own_network: true, ..SandboxSpec::default() };
         let host = SandboxSpec { host_ipc: true, ..SandboxSpec::default() };
         let rows = [
@@ -74,7 +77,7 @@ mod tests {
             ("net", &own, None),
         ];
         for (name, spec, expected) in rows {
-            assert_eq!(file(name, spec).ok(), expected.map(PathBuf::from), "{name}");
+            assert_eq!(sysctl_path(name, spec).ok(), expected.map(PathBuf::from), "{name}");
         }
     }
 }

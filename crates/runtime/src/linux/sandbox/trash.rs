@@ -1,7 +1,7 @@
-//! Removed sandboxes whose remains are still to be cleared away: nobody has to wait for that.
+//! Background cleanup of removed sandboxes.
 //!
-//! In: sandboxes without processes, moved aside by one rename. Out: nothing left of them, and their addresses free again.
-//! Never: forgets one (what a crash leaves is in the trash directory and cleared at the next start); grows without bound.
+//! Removal renames the sandbox into the trash directory and adds it to a bounded queue. After a
+//! crash, the next start cleans up that directory.
 
 use std::{
     collections::VecDeque,
@@ -14,52 +14,52 @@ use std::{
 
 use piecework_fs::remove_tree;
 
-use super::Machine;
+use super::HostContext;
 use crate::{
     Error,
     error::Context as _,
     linux::{
         Shared,
-        containers::{self, names},
+        containers::{self, list_names},
         sandbox,
         state::{directories::CONTAINERS, records, tmpfs},
     },
 };
 
-/// Removed sandboxes that may await clearing; a removal beyond that waits for one that is being cleared.
-const MAX_WAITING: usize = 256;
-/// Until a clearing that failed is tried again; twice as long each time.
+/// The queue length at which removals block.
+const MAX_QUEUED: usize = 256;
+/// The initial retry delay, doubled after each failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Further tries of one clearing, within about an hour. Then its address and its layers stay taken until the next start.
+/// Retries span about an hour. After that, the address and layers stay in use until the next start.
 const MAX_RETRIES: u32 = 12;
 
-/// What is left of one sandbox.
-struct Remains {
+/// A removed sandbox that awaits cleanup.
+struct TrashEntry {
     id: String,
     directory: PathBuf,
     address: Option<Ipv4Addr>,
-    /// There is a sandbox with this id again, so the cgroup is that one's.
+    /// A new sandbox has the same ID and now owns the cgroup.
     id_in_use: bool,
     retries: u32,
 }
 
-/// The queue. One worker at most, only while there is something to do.
+/// The cleanup queue. A single worker runs while it is not empty.
 #[derive(Default)]
 pub struct Trash {
     state: Mutex<State>,
-    /// Something was cleared away.
+    /// Notified after each entry.
     cleared: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    waiting: VecDeque<Remains>,
-    /// Their clearing failed, and is tried again later.
-    put_off: Vec<Remains>,
-    /// What the worker is at.
+    queue: VecDeque<TrashEntry>,
+    /// Entries that wait for a retry.
+    deferred: Vec<TrashEntry>,
+    /// The ID being cleaned up.
     current: Option<String>,
-    /// There is one, though it may still wait for a thread.
-    worker: bool,
+    /// A worker was spawned, though it may not have a thread yet.
+    has_worker: bool,
 }
 
 impl Trash {
@@ -71,132 +71,139 @@ impl Trash {
         self.cleared.wait_while(self.state(), condition).unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns when nothing of an earlier sandbox with this id is being cleared away: its cgroup has the same name. Blocks.
-    pub fn settle(&self, id: &str) {
+    /// Blocks until no earlier sandbox with this ID is queued or being cleaned up, because the
+    /// cgroup path would be the same.
+    pub fn wait_for_id(&self, id: &str) {
         let mut state =
-            self.wait_while(|state| state.current.as_deref() == Some(id) || state.waiting.iter().any(|remains| remains.id == id));
-        state.put_off.iter_mut().filter(|remains| remains.id == id).for_each(|remains| remains.id_in_use = true);
+            self.wait_while(|state| state.current.as_deref() == Some(id) || state.queue.iter().any(|entry| entry.id == id));
+        state.deferred.iter_mut().filter(|entry| entry.id == id).for_each(|entry| entry.id_in_use = true);
     }
 }
 
 impl Shared {
-    /// Moves a sandbox without processes aside, to be cleared away later. Blocks only when the queue is full.
-    pub(crate) fn throw_away(self: &Arc<Self>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
-        let aside = move_aside(&self.directories.trash(), id, directory)?;
-        // Not for a worker that has no thread yet: those who wait here may have them all.
-        let state = self.trash.wait_while(|state| state.current.is_some() && state.waiting.len() >= MAX_WAITING);
-        self.enqueue(state, Remains { id: id.to_owned(), directory: aside, address, id_in_use: false, retries: 0 });
+    /// Queues a sandbox without processes for cleanup. Blocks only if the queue is full.
+    pub(crate) fn move_to_trash(self: &Arc<Self>, id: &str, directory: &Path, address: Option<Ipv4Addr>) -> Result<(), Error> {
+        let destination = rename_into_trash(&self.directories.trash(), id, directory)?;
+        // Wait only for a running worker. Waiters could otherwise occupy every pool thread and
+        // deadlock.
+        let state = self.trash.wait_while(|state| state.current.is_some() && state.queue.len() >= MAX_QUEUED);
+        self.enqueue(state, TrashEntry { id: id.to_owned(), directory: destination, address, id_in_use: false, retries: 0 });
         Ok(())
     }
 
-    fn enqueue(self: &Arc<Self>, mut state: MutexGuard<'_, State>, remains: Remains) {
-        state.waiting.push_back(remains);
-        let idle = !std::mem::replace(&mut state.worker, true);
+    fn enqueue(self: &Arc<Self>, mut state: MutexGuard<'_, State>, entry: TrashEntry) {
+        state.queue.push_back(entry);
+        let idle = !std::mem::replace(&mut state.has_worker, true);
         drop(state);
         if idle {
             let shared = self.clone();
-            // Called in a task or on a thread of the runtime's pool for blocking work, so there is a runtime.
-            tokio::task::spawn_blocking(move || shared.clear_away());
+            // Callers run in a task or on the blocking pool, so a Tokio runtime is available.
+            tokio::task::spawn_blocking(move || shared.run_cleanup());
         }
     }
 
-    /// What failed may have lacked a descriptor, or have met a process that was slow to end.
-    fn put_off(self: &Arc<Self>, mut remains: Remains) {
-        // The address is set free right after the record has gone, and may be another Pod's by now.
-        remains.address = remains.address.filter(|_| remains.directory.join(records::SANDBOX).exists());
-        let (shared, directory, delay) = (Arc::downgrade(self), remains.directory.clone(), RETRY_DELAY * (1 << remains.retries));
-        remains.retries += 1;
-        self.trash.state().put_off.push(remains);
+    /// Retries later, since the cause may be fd exhaustion or a process that is slow to exit.
+    fn schedule_retry(self: &Arc<Self>, mut entry: TrashEntry) {
+        // If the record is gone, the address was released and may belong to another Pod.
+        entry.address = entry.address.filter(|_| entry.directory.join(records::SANDBOX).exists());
+        let (shared, directory, delay) = (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
+        entry.retries += 1;
+        self.trash.state().deferred.push(entry);
         let due = tokio::time::Instant::now() + delay;
         tokio::spawn(async move {
             tokio::time::sleep_until(due).await;
             let Some(shared) = shared.upgrade() else { return };
             let mut state = shared.trash.state();
-            if let Some(index) = state.put_off.iter().position(|remains| remains.directory == directory) {
-                let remains = state.put_off.swap_remove(index);
-                shared.enqueue(state, remains);
+            if let Some(index) = state.deferred.iter().position(|entry| entry.directory == directory) {
+                let entry = state.deferred.swap_remove(index);
+                shared.enqueue(state, entry);
             }
         });
     }
 
-    /// Works until nothing is left.
-    fn clear_away(self: &Arc<Self>) {
+    /// Drains the queue.
+    fn run_cleanup(self: &Arc<Self>) {
         loop {
             let mut state = self.trash.state();
             state.current = None;
-            let next = state.waiting.pop_front();
+            let next = state.queue.pop_front();
             match &next {
-                Some(remains) => state.current = Some(remains.id.clone()),
-                None => state.worker = false,
+                Some(entry) => state.current = Some(entry.id.clone()),
+                None => state.has_worker = false,
             }
             drop(state);
             self.trash.cleared.notify_all();
-            let Some(remains) = next else {
+            let Some(entry) = next else {
                 if let Err(error) = tmpfs::close_empty(&self.directories, &self.intents) {
-                    tracing::warn!(%error, "the runtime's filesystem in memory stays until the next start");
+                    tracing::warn!(%error, "failed to unmount the state tmpfs; it remains until the next start");
                 }
                 return;
             };
-            match clear_one(self.machine(), &remains) {
+            match clean_up(self.host(), &entry) {
                 Ok(()) => {}
-                Err(error) if remains.retries < MAX_RETRIES && remains.directory.exists() => {
-                    tracing::warn!(sandbox = remains.id, %error, "the remains of a removed sandbox are cleared away later");
-                    self.put_off(remains);
+                Err(error) if entry.retries < MAX_RETRIES && entry.directory.exists() => {
+                    tracing::warn!(sandbox = entry.id, %error, "failed to clean up a removed sandbox; will retry");
+                    self.schedule_retry(entry);
                 }
                 Err(error) => {
-                    tracing::warn!(sandbox = remains.id, %error, "the remains of a removed sandbox are left until the next start")
+                    tracing::warn!(sandbox = entry.id, %error, "failed to clean up a removed sandbox; will retry at the next start")
                 }
             }
         }
     }
 
-    /// Returns when all that was thrown away so far has been cleared away, or put off. Blocks.
-    pub(crate) fn wait_cleared(&self) {
-        drop(self.trash.wait_while(|state| state.worker));
+    /// Blocks until every queued entry is cleaned up or deferred.
+    pub(crate) fn wait_for_cleanup(&self) {
+        drop(self.trash.wait_while(|state| state.has_worker));
     }
 }
 
-/// Clears what an earlier process had no time for; `kept`: is there a sandbox with this id again?
-pub fn recover(machine: Machine<'_>, kept: impl Fn(&str) -> bool) -> Result<(), Error> {
-    let trash = machine.directories.trash();
-    for name in names(&trash)? {
+/// Cleans up the trash left by a previous run. `is_live` reports whether an ID is in use again.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be listed. Cleanup failures are only logged.
+pub fn recover(host: HostContext<'_>, is_live: impl Fn(&str) -> bool) -> Result<(), Error> {
+    let trash = host.directories.trash();
+    for name in list_names(&trash)? {
         let id = name.rsplit_once('.').map_or(name.as_str(), |(id, _)| id).to_owned();
-        let id_in_use = kept(&id);
-        // Its address was not counted as used by this process, so there is none to free.
-        if let Err(error) = clear_one(machine, &Remains { id, directory: trash.join(&name), address: None, id_in_use, retries: 0 }) {
-            tracing::warn!(name, %error, "the remains of a removed sandbox are left until the next start");
+        let id_in_use = is_live(&id);
+        // This process never reserved the address, so there is none to release.
+        if let Err(error) = clean_up(host, &TrashEntry { id, directory: trash.join(&name), address: None, id_in_use, retries: 0 }) {
+            tracing::warn!(name, %error, "failed to clean up a removed sandbox; will retry at the next start");
         }
     }
     Ok(())
 }
 
-fn clear_one(machine: Machine<'_>, remains: &Remains) -> Result<(), Error> {
-    // Shims that have recorded the exit and are winding up.
-    containers::end_all(machine, &remains.directory, !remains.id_in_use)?;
-    if remains.id_in_use {
-        // A container of the same id has the same intent, which must stay. The earlier one's root goes at the next start.
-        for id in names(&machine.directories.containers(&remains.id)?)? {
-            let earlier = remains.directory.join(CONTAINERS).join(id);
+fn clean_up(host: HostContext<'_>, entry: &TrashEntry) -> Result<(), Error> {
+    // Wait for shims that have recorded an exit but are still cleaning up.
+    containers::terminate_all(host, &entry.directory, !entry.id_in_use)?;
+    if entry.id_in_use {
+        // Keep the intent of a live container with the same ID. The old rootfs is swept at the next
+        // start.
+        for id in list_names(&host.directories.containers(&entry.id)?)? {
+            let earlier = entry.directory.join(CONTAINERS).join(id);
             if earlier.exists() {
                 remove_tree(&earlier).context(|| format!("delete {}", earlier.display()))?;
             }
         }
-        sandbox::discard(machine, &remains.directory, remains.address, None)
+        sandbox::discard(host, &entry.directory, entry.address, None)
     } else {
-        sandbox::tear_down(machine, &remains.id, &remains.directory, remains.address)
+        sandbox::tear_down(host, &entry.id, &entry.directory, entry.address)
     }
 }
 
-/// Renames into the trash; the namespaces pinned inside move along.
-fn move_aside(trash: &Path, id: &str, directory: &Path) -> Result<PathBuf, Error> {
+/// Renames a sandbox into the trash. Its namespace pins move with it.
+fn rename_into_trash(trash: &Path, id: &str, directory: &Path) -> Result<PathBuf, Error> {
     let mut number = 0u32;
     loop {
-        let aside = trash.join(format!("{id}.{number}"));
-        // Only after a failed clearing is the first name taken.
-        if aside.exists() {
+        let destination = trash.join(format!("{id}.{number}"));
+        // Names collide only after a failed cleanup.
+        if destination.exists() {
             number += 1;
             continue;
         }
-        return fs::rename(directory, &aside).map(|()| aside).context(|| format!("move {} to the trash", directory.display()));
+        return fs::rename(directory, &destination).map(|()| destination).context(|| format!("move {} to the trash", directory.display()));
     }
 }

@@ -1,7 +1,8 @@
-//! Whether a shim still attends to a container. That it lives does not say so: it may have gone on to another one (`pool`).
+//! Tracks whether a shim is still attached to a container.
 //!
-//! In: a container's directory. Out: for the shim a named pipe in it to hold open, for any agent the end of that to wait for.
-//! Never: a byte in the pipe; a shim that lets go of it before the exit is recorded and all is cleared away, unless it ends.
+//! Shims are reused (see `pool`), so a live process proves nothing. Instead, the shim holds a FIFO
+//! open, without writing to it, until it has recorded the exit and cleaned up. Any agent can wait
+//! for EOF.
 
 use std::{
     fs::{File, OpenOptions},
@@ -15,46 +16,54 @@ use std::{
 
 use nix::{errno::Errno, sys::stat::Mode, unistd::mkfifo};
 
-use crate::linux::state::records::ATTENDANCE;
+use crate::linux::state::records::LIVENESS_FIFO;
 
-/// The shim's end.
-pub struct Attendance(File);
+/// The shim's end of the FIFO.
+pub struct LivenessGuard(File);
 
-impl Attendance {
-    /// Before the claim: whoever finds that, finds this.
-    pub fn begin(directory: &Path) -> io::Result<Self> {
-        let path = directory.join(ATTENDANCE);
+impl LivenessGuard {
+    /// Opens the FIFO. Call this before claiming the container, so that every claim has one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the FIFO cannot be created or opened.
+    pub fn acquire(directory: &Path) -> io::Result<Self> {
+        let path = directory.join(LIVENESS_FIFO);
         match mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
-            // Of two shims for one container only one gets the claim; the other ends.
-            Ok(()) | Err(Errno::EEXIST) => OpenOptions::new().read(true).write(true).open(path).map(Attendance),
+            // Two shims may race. The one that loses the claim exits.
+            Ok(()) | Err(Errno::EEXIST) => OpenOptions::new().read(true).write(true).open(path).map(LivenessGuard),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// For a shim that is about to end: who waits for it then finds no process any more.
-    pub fn keep_to_the_end(self) {
+    /// Leaks the fd, so that waiters wake only once this process exits.
+    pub fn hold_until_exit(self) {
         let _ = self.0.into_raw_fd();
     }
 }
 
-/// What is known of the shims of a container.
-pub enum Shim {
-    /// The descriptor becomes readable when none does any more.
-    Attends(OwnedFd),
-    Left,
-    /// None has come yet, or one of an earlier version, which ends with its container.
+/// Whether any shim is attached to a container.
+pub enum ShimStatus {
+    /// The fd becomes readable when the last shim detaches.
+    Attached(OwnedFd),
+    Detached,
+    /// No shim has attached yet, or it is from an earlier version that exits with its container.
     Unknown,
 }
 
-/// Does not block.
-pub fn look(directory: &Path) -> io::Result<Shim> {
-    let mut pipe = match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(directory.join(ATTENDANCE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Shim::Unknown),
+/// Checks the FIFO without blocking.
+///
+/// # Errors
+///
+/// Fails if it exists but cannot be read.
+pub fn check(directory: &Path) -> io::Result<ShimStatus> {
+    let mut pipe = match OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(directory.join(LIVENESS_FIFO)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ShimStatus::Unknown),
         opened => opened?,
     };
     match pipe.read(&mut [0]) {
-        Ok(_) => Ok(Shim::Left),
-        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Shim::Attends(pipe.into())),
+        Ok(_) => Ok(ShimStatus::Detached),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ShimStatus::Attached(pipe.into())),
         Err(error) => Err(error),
     }
 }
@@ -68,16 +77,16 @@ mod tests {
     use crate::linux::process;
 
     #[tokio::test]
-    async fn whoever_waits_hears_when_the_last_shim_leaves() {
+    async fn wakes_waiter_when_last_shim_detaches() {
         let directory = tempfile::tempdir().unwrap();
-        let look = || look(directory.path()).unwrap();
-        assert!(matches!(look(), Shim::Unknown));
-        let [first, second] = [(); 2].map(|()| Attendance::begin(directory.path()).unwrap());
-        let Shim::Attends(handle) = look() else { panic!("two attend") };
+        let check = || check(directory.path()).unwrap();
+        assert!(matches!(check(), ShimStatus::Unknown));
+        let [first, second] = [(); 2].map(|()| LivenessGuard::acquire(directory.path()).unwrap());
+        let ShimStatus::Attached(handle) = check() else { panic!("both shims should be attached") };
         drop(first);
-        assert!(!process::wait_ended(handle.as_fd(), 0).unwrap());
+        assert!(!process::wait_exit_blocking(handle.as_fd(), 0).unwrap());
         drop(second);
-        process::ended(handle).await.unwrap();
-        assert!(matches!(look(), Shim::Left));
+        process::wait_exit(handle).await.unwrap();
+        assert!(matches!(check(), ShimStatus::Detached));
     }
 }

@@ -1,10 +1,11 @@
-//! Shims whose container has ended, and that wait for another one: a new process costs more than a short container's mounts, because it has
-//! to fetch or copy every page that it touches, and give them all back.
+//! A pool of idle shims. The page faults and teardown of a new process cost more than a short
+//! container's mounts.
 //!
-//! In: the sockets of shims that say that they are free. Out: one of them for a container. Never: a shim that waits for long, or after this
-//! process: it ends when its socket is closed; a shim that has seen other Pods' variables, for a container that could look into its child.
+//! An idle shim exits when its socket closes. A reused shim has held other Pods' environments, so
+//! it only runs containers with a private PID namespace, where nothing can inspect its child.
 //!
-//! On the socket the shim says `NEWS` and `FREE`; after `FREE` the agent names a container's directory, followed by a zero.
+//! The shim sends `RECORD_WRITTEN` and `FREE`. After `FREE`, the agent may send a NUL-terminated
+//! container directory.
 
 use std::{
     ffi::OsString,
@@ -27,27 +28,27 @@ use tokio::time::Instant;
 use crate::linux::process;
 
 /// The shim has written a record.
-pub const NEWS: u8 = b'\n';
-/// The shim has nothing more to do for its container.
+pub const RECORD_WRITTEN: u8 = b'\n';
+/// The shim is done with its container.
 pub const FREE: u8 = b'f';
 
-/// How long a shim is kept that no container takes.
-const IDLE: Duration = Duration::from_secs(2);
-/// Shims that wait for a container; more end.
+/// How long an idle shim is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of idle shims.
 const MAX_IDLE: usize = 32;
-/// How long a shim that was dismissed is waited for, in milliseconds.
-const DISMISSAL_WAIT_MS: u16 = 1000;
+/// How long `drain` waits for each shim to exit.
+const SHUTDOWN_TIMEOUT_MS: u16 = 1000;
 
-/// Those of one runtime.
+/// A runtime's idle shims.
 #[derive(Default)]
 pub struct IdleShims(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// And since when.
-    waiting: Vec<(Instant, UnixStream)>,
-    /// No container has come since `dismiss`: one that is heard only now is not kept.
-    dismissed: bool,
+    /// Idle shims and when they became idle.
+    idle: Vec<(Instant, UnixStream)>,
+    /// Set from `drain` until the next container, so that shims that report late are not kept.
+    drained: bool,
 }
 
 impl IdleShims {
@@ -55,43 +56,43 @@ impl IdleShims {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps one for a while. On a thread of the async runtime.
-    pub fn keep(self: &Arc<Self>, shim: UnixStream) {
+    /// Adds a shim for up to `IDLE_TIMEOUT`. Requires a Tokio runtime.
+    pub fn put(self: &Arc<Self>, shim: UnixStream) {
         let mut state = self.state();
-        if state.dismissed || state.waiting.len() >= MAX_IDLE {
+        if state.drained || state.idle.len() >= MAX_IDLE {
             return;
         }
-        state.waiting.push((Instant::now(), shim));
+        state.idle.push((Instant::now(), shim));
         let shims = Arc::downgrade(self);
         tokio::spawn(async move {
-            tokio::time::sleep(IDLE).await;
+            tokio::time::sleep(IDLE_TIMEOUT).await;
             if let Some(shims) = shims.upgrade() {
-                shims.state().waiting.retain(|(since, _)| since.elapsed() < IDLE);
+                shims.state().idle.retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
             }
         });
     }
 
-    /// Gives the container of this directory to one of them, if there is one; the socket on which it reports.
-    pub fn employ(&self, directory: &Path) -> Option<UnixStream> {
-        self.state().dismissed = false;
+    /// Assigns a container to an idle shim, if there is one, and returns its report socket.
+    pub fn assign(&self, directory: &Path) -> Option<UnixStream> {
+        self.state().drained = false;
         let request = [directory.as_os_str().as_bytes(), &[0]].concat();
-        // One that was killed meanwhile takes nothing.
-        std::iter::from_fn(|| self.state().waiting.pop()).find_map(|(_, mut shim)| shim.write_all(&request).ok().map(|()| shim))
+        // Skip shims that have died.
+        std::iter::from_fn(|| self.state().idle.pop()).find_map(|(_, mut shim)| shim.write_all(&request).ok().map(|()| shim))
     }
 
-    /// Returns when all have ended. Blocks.
-    pub fn dismiss(&self) {
-        let shims = std::mem::replace(&mut *self.state(), State { waiting: Vec::new(), dismissed: true }).waiting;
+    /// Shuts down all idle shims and blocks until they exit.
+    pub fn drain(&self) {
+        let shims = std::mem::replace(&mut *self.state(), State { idle: Vec::new(), drained: true }).idle;
         for (_, shim) in &shims {
             let _ = shim.shutdown(Shutdown::Write);
         }
         for (_, shim) in &shims {
-            let _ = process::wait_ended(shim.as_fd(), DISMISSAL_WAIT_MS);
+            let _ = process::wait_exit_blocking(shim.as_fd(), SHUTDOWN_TIMEOUT_MS);
         }
     }
 }
 
-/// For a shim that has said `FREE`. `None`: it is not needed any more.
+/// Reads a shim's next container directory after `FREE`. `None` means that the shim should exit.
 pub fn next_container(agent: impl Read) -> Option<PathBuf> {
     let mut request = Vec::new();
     BufReader::new(agent).read_until(0, &mut request).ok()?;
@@ -104,19 +105,19 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_shim_gets_the_next_container_or_ends() {
+    async fn idle_shim_is_reused_or_expires() {
         let shims = Arc::new(IdleShims::default());
         let [unneeded, needed, killed] = [(); 3].map(|()| {
-            let (ours, theirs) = UnixStream::pair().unwrap();
-            shims.keep(ours);
-            theirs
+            let (agent_end, shim_end) = UnixStream::pair().unwrap();
+            shims.put(agent_end);
+            shim_end
         });
         killed.shutdown(Shutdown::Both).unwrap();
-        assert!(shims.employ(Path::new("/a/b")).is_some());
+        assert!(shims.assign(Path::new("/a/b")).is_some());
         assert_eq!(next_container(&needed), Some("/a/b".into()));
-        tokio::time::sleep(IDLE * 2).await;
+        tokio::time::sleep(IDLE_TIMEOUT * 2).await;
         assert_eq!(next_container(&unneeded), None);
-        assert!(shims.employ(Path::new("/a/c")).is_none());
+        assert!(shims.assign(Path::new("/a/c")).is_none());
         assert_eq!(next_container(&b"/cut/of"[..]), None);
     }
 }

@@ -1,7 +1,6 @@
-//! The agent's end of the process that shims are forked from (`shim::spawner`).
+//! The agent's client for the process that forks shims (`shim::spawner`).
 //!
-//! In: directories of containers whose intent is durable. Out: a shim for each, new or idle, and the socket on which it reports.
-//! Never: keeps a fact that its end would lose; a spawner that has ended is started again with the next request.
+//! The spawner is stateless. If it dies, the next request restarts it.
 
 use std::{
     fs::OpenOptions,
@@ -21,32 +20,33 @@ use super::pool::IdleShims;
 use crate::{
     Error,
     error::Context as _,
-    linux::{LinuxOptions, containers::launch::Place},
+    linux::{LinuxOptions, containers::launch::ContainerHandle},
 };
 
-/// First byte of a request: a container's directory follows.
+/// Request tag, followed by a container directory.
 pub const CONTAINER: u8 = b'c';
-/// First byte of a request: the directory of a container that runs follows; the descriptor is the socket of `shim::control`.
+/// Request tag, followed by a running container's directory. The attached fd is the `shim::control`
+/// socket.
 pub const EXEC: u8 = b'x';
-/// First byte of a request: a sandbox's directory and, after a zero, a cgroup follow.
+/// Request tag, followed by a sandbox directory, NUL and a cgroup path.
 pub const PAUSE: u8 = b'p';
-/// Longest request: two paths.
+/// Maximum request size, enough for two paths.
 pub const MAX_REQUEST_BYTES: usize = 8192;
-/// Where the spawner and its shims write what nobody else reports, below the runtime's root.
+/// The stderr of the spawner and its shims, in the runtime's root.
 const LOG: &str = "spawner.log";
-/// How often a request is made again because the spawner had ended.
-const ATTEMPTS: usize = 3;
+/// Attempts per request. The spawner is restarted between them.
+const MAX_ATTEMPTS: usize = 3;
 
 /// Starts shims.
 pub struct Spawner {
     program: PathBuf,
     arguments: Vec<String>,
     log: PathBuf,
-    process: Mutex<Option<Process>>,
+    process: Mutex<Option<SpawnerProcess>>,
     idle: Arc<IdleShims>,
 }
 
-struct Process {
+struct SpawnerProcess {
     child: Child,
     socket: OwnedFd,
 }
@@ -63,86 +63,103 @@ impl Spawner {
         }
     }
 
-    /// Starts the process if it does not run. Blocks.
+    /// Starts the spawner unless it is running. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be opened or the process cannot be spawned.
     pub fn start(&self) -> Result<(), Error> {
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
         if process.is_none() {
-            *process = Some(self.run()?);
+            *process = Some(self.spawn()?);
         }
         Ok(())
     }
 
-    /// Gives a container to a shim that is free, or starts one; the socket on which it reports. Blocks.
-    pub fn container(&self, place: &Place) -> Result<UnixStream, Error> {
-        if place.intent.has_own_processes()
-            && let Some(shim) = self.idle.employ(&place.directory)
+    /// Assigns a container to an idle or new shim and returns its report socket. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be sent to the spawner.
+    pub fn start_container(&self, container: &ContainerHandle) -> Result<UnixStream, Error> {
+        if container.intent.has_private_pid_namespace()
+            && let Some(shim) = self.idle.assign(&container.directory)
         {
             return Ok(shim);
         }
-        let (ours, theirs) = UnixStream::pair().context(|| "make a socket".into())?;
-        self.hand_over(&[&[CONTAINER], place.directory.as_os_str().as_bytes()].concat(), &theirs.into())?;
-        Ok(ours)
+        let (agent_end, shim_end) = UnixStream::pair().context(|| "create a socket pair".into())?;
+        self.send_request(&[&[CONTAINER], container.directory.as_os_str().as_bytes()].concat(), &shim_end.into())?;
+        Ok(agent_end)
     }
 
-    /// Where shims go that say that they are free.
+    /// Returns the pool of idle shims.
     pub fn idle(&self) -> Weak<IdleShims> {
         Arc::downgrade(&self.idle)
     }
 
-    /// Starts the process that holds a sandbox's process namespace, in `cgroup`; the pipe on which it is told that there is one. Blocks.
-    pub fn pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
-        let (reports, report) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "make a pipe".into())?;
-        self.hand_over(&[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(), &report)?;
+    /// Starts a sandbox's pause process in `cgroup`. The returned pipe yields a byte once it is
+    /// recorded. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be sent to the spawner.
+    pub fn start_pause(&self, directory: &Path, cgroup: &str) -> Result<OwnedFd, Error> {
+        let (reports, report) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).context(|| "create a pipe".into())?;
+        self.send_request(&[&[PAUSE], directory.as_os_str().as_bytes(), &[0], cgroup.as_bytes()].concat(), &report)?;
         Ok(reports)
     }
 
-    /// Starts a shim that puts a program beside the container of this directory and talks over `socket`. Blocks.
+    /// Starts an exec shim for a container, controlled through `socket`. Blocking.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request cannot be sent to the spawner.
     pub fn exec(&self, directory: &Path, socket: &OwnedFd) -> Result<(), Error> {
-        self.hand_over(&[&[EXEC], directory.as_os_str().as_bytes()].concat(), socket)
+        self.send_request(&[&[EXEC], directory.as_os_str().as_bytes()].concat(), socket)
     }
 
-    fn hand_over(&self, request: &[u8], descriptor: &OwnedFd) -> Result<(), Error> {
+    fn send_request(&self, request: &[u8], descriptor: &OwnedFd) -> Result<(), Error> {
         let step = || format!("start a shim through {} (see {})", self.program.display(), self.log.display());
         let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut failed = None;
-        for _ in 0..ATTEMPTS {
+        let mut last_error = None;
+        for _ in 0..MAX_ATTEMPTS {
             let running = match process.take() {
                 Some(running) => process.insert(running),
-                None => process.insert(self.run()?),
+                None => process.insert(self.spawn()?),
             };
             match send(&running.socket, request, descriptor) {
                 Ok(()) => return Ok(()),
-                Err(error) => failed = Some(error),
+                Err(error) => last_error = Some(error),
             }
-            if let Some(ended) = process.take() {
-                ended.end();
+            if let Some(dead) = process.take() {
+                dead.terminate();
             }
         }
-        Err(failed.unwrap_or_else(|| io::Error::other("no attempt was made"))).context(step)
+        Err(last_error.unwrap_or_else(|| io::Error::other("no attempt was made"))).context(step)
     }
 
-    fn run(&self) -> Result<Process, Error> {
+    fn spawn(&self) -> Result<SpawnerProcess, Error> {
         let step = || format!("start the spawner {}", self.program.display());
-        let (socket, other) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC).context(step)?;
+        let (socket, spawner_end) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC).context(step)?;
         let log = OpenOptions::new().create(true).append(true).open(&self.log).context(|| format!("open {}", self.log.display()))?;
         let child = Command::new(&self.program)
             .args(&self.arguments)
             .arg("spawner")
             .env_clear()
-            .stdin(other)
+            .stdin(spawner_end)
             .stdout(log.try_clone().context(step)?)
             .stderr(log)
             .current_dir("/")
             .spawn()
             .context(step)?;
-        Ok(Process { child, socket })
+        Ok(SpawnerProcess { child, socket })
     }
 
-    /// Ends the process; shims stay if they have a container. Blocks for a moment.
+    /// Stops the spawner and idle shims. Shims with a container keep running. Blocks briefly.
     pub fn stop(&self) {
-        self.idle.dismiss();
+        self.idle.drain();
         if let Some(process) = self.process.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            process.end();
+            process.terminate();
         }
     }
 }
@@ -153,9 +170,10 @@ impl Drop for Spawner {
     }
 }
 
-impl Process {
-    /// An open socket is what it lives for. It is killed for the case that it hangs: nothing is lost with it.
-    fn end(mut self) {
+impl SpawnerProcess {
+    /// Closing the socket makes the spawner exit. It has no state, so it is also killed in case it
+    /// hangs.
+    fn terminate(mut self) {
         drop(self.socket);
         let _ = self.child.kill();
         let _ = self.child.wait();

@@ -1,20 +1,20 @@
-//! Where everything is: directories, cgroup paths and interface names of one runtime root.
+//! Derives directories, cgroup paths and interface names from a runtime root.
 //!
-//! In: the root directory. Out: paths and names, the same after every restart. Pure except for one canonicalization.
-//! Never: lets an id leave its directory.
+//! Names are stable across restarts. IDs are validated to prevent path traversal.
 
 use std::path::{Path, PathBuf};
 
 use crate::Error;
 
-/// Which interfaces are named by what. Earlier versions delete those with the letter of addresses that belong to no address they know.
+/// Letters that mark a veth's naming scheme. They differ because earlier versions delete
+/// address-named veths that they do not recognize.
 const BY_ADDRESS: char = 'v';
 const BY_NAMESPACE: char = 'n';
-/// Longest id: it becomes a file name with a suffix.
+/// Maximum ID length, leaving space for a suffix in a file name.
 const MAX_ID_BYTES: usize = 230;
-/// Below a sandbox's directory.
+/// The subdirectory of a sandbox that holds its containers.
 pub const CONTAINERS: &str = "containers";
-/// Above all cgroups of all piecework servers on this machine.
+/// The top-level cgroup of all piecework servers on the host.
 pub const CGROUP_TOP: &str = "/piecework";
 
 /// Names derived from one root directory.
@@ -25,114 +25,136 @@ pub struct Directories {
 }
 
 impl Directories {
-    /// `root` exists and is canonical.
+    /// Creates the names for `root`, which must exist and be canonical.
     pub fn new(root: PathBuf) -> Self {
         let hash = fnv(root.as_os_str().as_encoded_bytes());
         Directories { root, hash }
     }
 
+    /// Returns the runtime root.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Distinguishes this root's names on the machine.
+    /// Returns the hash that makes this root's names unique on the host.
     pub fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// What means nothing after a reboot.
+    /// Returns the tmpfs mount point for state that does not survive a reboot.
     pub fn live(&self) -> PathBuf {
         self.root.join("live")
     }
 
-    /// One durable file for each container that may have run.
+    /// Returns the directory with a durable file for each container that may have run.
     pub fn intents(&self) -> PathBuf {
         self.root.join("intents")
     }
 
-    /// What containers write to their root filesystems, by container.
+    /// Returns the directory of container root filesystems.
     pub fn roots(&self) -> PathBuf {
         self.root.join("roots")
     }
 
-    /// One durable file for each sandbox whose network CNI plugins made.
-    pub fn all_cni(&self) -> PathBuf {
+    /// Returns the directory of durable CNI attachment records.
+    pub fn cni_records(&self) -> PathBuf {
         self.root.join("cni")
     }
 
+    /// Returns the path of a sandbox's CNI record.
     pub fn cni(&self, sandbox: &str) -> PathBuf {
-        self.all_cni().join(format!("{sandbox}.json"))
+        self.cni_records().join(format!("{sandbox}.json"))
     }
 
+    /// Returns the parent of all sandbox directories.
     pub fn sandboxes(&self) -> PathBuf {
         self.live().join("sandboxes")
     }
 
-    /// Where removed sandboxes wait for being cleared away.
+    /// Returns the directory where removed sandboxes await cleanup.
     pub fn trash(&self) -> PathBuf {
         self.live().join("trash")
     }
 
-    /// The lowest layer of every container: what is mounted over.
+    /// Returns the bottom layer of every container, which holds the standard mount points.
     pub fn base(&self) -> PathBuf {
         self.root.join("base")
     }
 
-    /// An empty directory that every container mounts over, in its own mount namespace.
+    /// Returns an empty directory that every container mounts over in its own mount namespace.
     pub fn mount_point(&self) -> PathBuf {
         self.root.join("mount-point")
     }
 
+    /// Returns a sandbox's directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ID is invalid.
     pub fn sandbox(&self, id: &str) -> Result<PathBuf, Error> {
-        Ok(self.sandboxes().join(checked(id)?))
+        Ok(self.sandboxes().join(validate_id(id)?))
     }
 
+    /// Returns the parent of a sandbox's container directories.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ID is invalid.
     pub fn containers(&self, sandbox: &str) -> Result<PathBuf, Error> {
         Ok(self.sandbox(sandbox)?.join(CONTAINERS))
     }
 
+    /// Returns a container's directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if either ID is invalid.
     pub fn container(&self, sandbox: &str, id: &str) -> Result<PathBuf, Error> {
-        Ok(self.containers(sandbox)?.join(checked(id)?))
+        Ok(self.containers(sandbox)?.join(validate_id(id)?))
     }
 
-    /// Parent of this root's cgroups.
+    /// Returns the parent of this root's sandbox cgroups.
     pub fn cgroup_root(&self) -> String {
         format!("{CGROUP_TOP}/{:016x}", self.hash)
     }
 
-    /// Of what ordinary containers share (`shared`). Beside the parent of the others, not in it: an earlier version of this program
-    /// kills whatever it does not know there.
+    /// Returns the cgroup shared by unprivileged containers. It is a sibling of `cgroup_root`,
+    /// because earlier versions kill unknown cgroups inside that.
     pub fn cgroup_shared(&self) -> String {
         format!("{}.shared", self.cgroup_root())
     }
 
+    /// Returns a sandbox's cgroup.
     pub fn cgroup_sandbox(&self, sandbox: &str) -> String {
         format!("{}/{sandbox}", self.cgroup_root())
     }
 
-    /// Of the process that holds a process namespace; no container has this name, which is shorter than every id.
+    /// Returns the pause process's cgroup. Container IDs are longer, so they cannot collide with
+    /// it.
     pub fn cgroup_pause(&self, sandbox: &str) -> String {
         format!("{}/pause", self.cgroup_sandbox(sandbox))
     }
 
+    /// Returns a container's cgroup.
     pub fn cgroup_container(&self, sandbox: &str, id: &str) -> String {
         format!("{}/{id}", self.cgroup_sandbox(sandbox))
     }
 
-    /// The bridge; at most 15 characters, as all interface names.
+    /// Returns the bridge's name, within the 15-character limit for interfaces.
     pub fn bridge(&self) -> String {
         format!("pw{:06x}b", self.hash & 0xff_ffff)
     }
 
-    /// The bridge's hardware address (locally administered, one machine). Without one of its own a bridge takes the lowest of its ports',
-    /// which changes with every other Pod, and the Pods that know the old one reach neither the API server nor names until they ask again:
-    /// ten seconds and more.
+    /// Returns the bridge's fixed, locally administered unicast MAC address.
+    ///
+    /// By default a bridge adopts its lowest port address, which changes as Pods come and go. Stale
+    /// ARP entries would then cut Pods off from the API server and DNS for ten seconds or more.
     pub fn bridge_address(&self) -> [u8; 6] {
         let hash = self.hash.to_be_bytes();
         [0x02, b'p', b'w', hash[5], hash[6], hash[7]]
     }
 
-    /// Is this the name of a host-side interface of this root?
+    /// Returns whether `name` is one of this root's host-side veths.
     pub fn is_veth(&self, name: &str) -> bool {
         [BY_ADDRESS, BY_NAMESPACE].iter().any(|kind| name.starts_with(&self.veth_prefix(*kind)))
     }
@@ -141,31 +163,35 @@ impl Directories {
         format!("pw{:06x}{kind}", self.hash & 0xff_ffff)
     }
 
-    /// The host-side interface of the network namespace with this number: the kernel gives the lowest that is free, so six digits tell
-    /// those of one machine apart.
-    pub fn veth_of_namespace(&self, number: u64) -> String {
-        format!("{}{:06x}", self.veth_prefix(BY_NAMESPACE), number & 0xff_ffff)
+    /// Names the host-side veth of a network namespace. The kernel allocates the lowest free inode
+    /// number, so six hex digits are unique.
+    pub fn namespace_veth(&self, inode: u64) -> String {
+        format!("{}{:06x}", self.veth_prefix(BY_NAMESPACE), inode & 0xff_ffff)
     }
 
-    /// The host-side interface of a sandbox whose network somebody else has made, by its address there; addresses are unique, so the names
-    /// are.
+    /// Names the host-side veth of a CNI or CRI sandbox after its unique bridge address.
     pub fn veth(&self, address: std::net::Ipv4Addr) -> String {
         let [_, _, c, d] = address.octets();
         format!("{}{c:02x}{d:02x}", self.veth_prefix(BY_ADDRESS))
     }
 
+    /// Returns the name of the nftables table.
     pub fn nft_table(&self) -> String {
         format!("piecework_{:06x}", self.hash & 0xff_ffff)
     }
 }
 
-/// An id that is one harmless path component.
-pub fn checked(id: &str) -> Result<&str, Error> {
-    let harmless = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-    if !id.is_empty() && id.len() <= MAX_ID_BYTES && !id.starts_with('.') && id.bytes().all(harmless) {
+/// Returns `id` if it is safe to use as a path component.
+///
+/// # Errors
+///
+/// Fails if it is empty or too long, starts with a dot, or has characters outside `[A-Za-z0-9._-]`.
+pub fn validate_id(id: &str) -> Result<&str, Error> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if !id.is_empty() && id.len() <= MAX_ID_BYTES && !id.starts_with('.') && id.bytes().all(is_allowed) {
         Ok(id)
     } else {
-        Err(Error::Failed(format!("id {id:?} is not a path-safe word")))
+        Err(Error::Failed(format!("ID {id:?} is not a valid path component")))
     }
 }
 
@@ -182,10 +208,10 @@ mod tests {
     #[test]
     fn ids_are_one_component() {
         for id in ["a", "0b1c-x_y.z"] {
-            assert!(checked(id).is_ok(), "{id}");
+            assert!(validate_id(id).is_ok(), "{id}");
         }
         for id in ["", ".", "..", ".hidden", "a/b", "a b", "ä", &"x".repeat(231)] {
-            assert!(checked(id).is_err(), "{id}");
+            assert!(validate_id(id).is_err(), "{id}");
         }
     }
 
@@ -195,8 +221,8 @@ mod tests {
         let b = Directories::new("/tmp/other".into());
         assert_ne!(a.hash(), b.hash());
         assert_ne!(a.bridge(), b.bridge());
-        assert!(!a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())), "earlier versions kill what is in there");
-        let (first, second) = (a.veth_of_namespace(0xf000_0000), a.veth_of_namespace(0xf0ff_ffff));
+        assert!(!a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())), "earlier versions kill unknown child cgroups");
+        let (first, second) = (a.namespace_veth(0xf000_0000), a.namespace_veth(0xf0ff_ffff));
         assert_ne!(first, second);
         for veth in [a.veth(std::net::Ipv4Addr::new(10, 1, 2, 254)), first, second] {
             assert!(veth.len() <= 15 && a.bridge().len() <= 15, "{veth}");

@@ -1,9 +1,7 @@
-//! The one thing of a container that is on the disk before it runs: that it may have run.
+//! Durable start intents, which record that a container may have run.
 //!
-//! In: intents. Out: a durable file for each; those of earlier boots. Never: an intent in a file that waits for the next container.
-//!
-//! A file keeps its name and its blocks, and the next container writes over it: so there is one sync, and nothing for the filesystem's
-//! journal, whose commits wait for what others have written.
+//! This is the only disk write before a start. Files are blanked and reused in place, so a start
+//! costs one `fdatasync` and no journal commit, which would wait for unrelated writes.
 
 use std::{
     collections::BTreeMap,
@@ -20,17 +18,17 @@ use super::{
 use crate::{
     Error,
     error::Context as _,
-    linux::{containers::names, process},
+    linux::{containers::list_names, process},
 };
 
-/// Blank files that wait for an intent; more are deleted.
-const MAX_SPARES: usize = 32;
-/// Files are filled up to a multiple of this, so that the next intent seldom makes one longer.
+/// Maximum number of blank files kept for reuse.
+const MAX_POOLED_FILES: usize = 32;
+/// Files are padded to a multiple of this, so that reuse rarely changes their size.
 const BLOCK_BYTES: usize = 4096;
-/// A longer file is deleted: all of it would be written for each small intent.
-const MAX_SPARE_BYTES: usize = 4 * BLOCK_BYTES;
+/// Larger files are not reused, because every intent would have to overwrite them in full.
+const MAX_POOLED_BYTES: usize = 4 * BLOCK_BYTES;
 
-/// The directory of one runtime.
+/// A runtime's directory of intent files.
 #[derive(Debug)]
 pub struct IntentFiles {
     directory: PathBuf,
@@ -39,20 +37,21 @@ pub struct IntentFiles {
 
 #[derive(Debug, Default)]
 struct Files {
-    /// By the container's id.
+    /// Files in use, by container ID.
     used: BTreeMap<String, IntentFile>,
-    spares: Vec<IntentFile>,
-    numbered: u64,
+    pool: Vec<IntentFile>,
+    last_number: u64,
 }
 
 #[derive(Debug, Clone)]
 struct IntentFile {
     path: PathBuf,
-    /// Its length, once this process has made that and its name durable.
+    /// The file's length, once this process has synced its metadata and directory entry.
     synced_bytes: Option<usize>,
 }
 
 impl IntentFiles {
+    /// Creates a handle without reading `directory`.
     pub fn new(directory: PathBuf) -> Self {
         IntentFiles { directory, files: Mutex::default() }
     }
@@ -61,14 +60,20 @@ impl IntentFiles {
         self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes over the files of an earlier process. Out: the intents of earlier boots. Torn ones were never durable, or forgotten, and go
-    /// with the spares.
+    /// Adopts the files of a previous run and returns the intents from earlier boots.
+    ///
+    /// Blank and torn files are deleted. A torn intent either never became durable or was being
+    /// removed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read, parsed or deleted.
     pub fn adopt(&self) -> Result<Vec<Intent>, Error> {
         let (mut lost, mut files) = (Vec::new(), self.files());
-        for name in names(&self.directory)? {
+        for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
-            match fs::read(&path).and_then(|content| intent_of(&name, &content)).context(|| format!("read {}", path.display()))? {
-                // Forgetting is not synced, so after a crash of the machine an id that was used again may be there twice.
+            match fs::read(&path).and_then(|content| parse_intent(&name, &content)).context(|| format!("read {}", path.display()))? {
+                // Removal is not synced, so a reused ID can appear twice after a host crash.
                 Some(intent) if !files.used.contains_key(&intent.spec.id) => {
                     files.used.insert(intent.spec.id.clone(), IntentFile { path, synced_bytes: None });
                     lost.extend((intent.boot != process::boot_id()).then_some(intent));
@@ -79,47 +84,55 @@ impl IntentFiles {
         Ok(lost)
     }
 
-    /// When this returns a crash of the machine does not make anybody start this container again.
+    /// Writes and syncs an intent, so that the container is not started again after a host crash.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be created, written or synced.
     pub fn make_durable(&self, intent: &Intent) -> Result<(), Error> {
         let step = || format!("write to {}", self.directory.display());
         let content = checksum::wrap(serde_json::to_vec(intent).map_err(io::Error::other).context(step)?);
-        let known = {
+        let existing = {
             let mut files = self.files();
-            files.used.remove(&intent.spec.id).or_else(|| files.spares.pop())
+            files.used.remove(&intent.spec.id).or_else(|| files.pool.pop())
         };
-        let mut file = known.filter(|file| file.path.exists()).map_or_else(|| self.create(), Ok).context(step)?;
-        let written = file.write_durably(content);
-        // Also after an error: some of it may be there.
+        let mut file = existing.filter(|file| file.path.exists()).map_or_else(|| self.create(), Ok).context(step)?;
+        let result = file.write_durably(content);
+        // Track the file even on error, since it may be partly written.
         self.files().used.insert(intent.spec.id.clone(), file);
-        written.context(step)
+        result.context(step)
     }
 
     fn create(&self) -> io::Result<IntentFile> {
         loop {
             let path = {
                 let mut files = self.files();
-                files.numbered += 1;
-                self.directory.join(files.numbered.to_string())
+                files.last_number += 1;
+                self.directory.join(files.last_number.to_string())
             };
             match File::create_new(&path) {
-                // Of an earlier process.
+                // Left by a previous run.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => return created.map(|_| IntentFile { path, synced_bytes: None }),
             }
         }
     }
 
-    /// Nothing says any more that this container may have run, or what was in its environment.
-    pub fn forget(&self, id: &str) -> Result<(), Error> {
+    /// Erases a container's intent, including its environment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can be neither blanked nor deleted.
+    pub fn remove(&self, id: &str) -> Result<(), Error> {
         let Some(file) = self.files().used.remove(id) else { return Ok(()) };
-        let spare_bytes = file.synced_bytes.filter(|bytes| *bytes <= MAX_SPARE_BYTES && self.files().spares.len() < MAX_SPARES);
-        if spare_bytes.is_some_and(|bytes| file.write_over(Vec::new(), bytes).is_ok()) {
-            self.files().spares.push(file);
+        let pooled_bytes = file.synced_bytes.filter(|bytes| *bytes <= MAX_POOLED_BYTES && self.files().pool.len() < MAX_POOLED_FILES);
+        if pooled_bytes.is_some_and(|bytes| file.overwrite(Vec::new(), bytes).is_ok()) {
+            self.files().pool.push(file);
             return Ok(());
         }
         match fs::remove_file(&file.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                // For the next try.
+                // Keep it for a retry.
                 self.files().used.insert(id.to_owned(), file.clone());
                 Err(error).context(|| format!("delete {}", file.path.display()))
             }
@@ -127,17 +140,17 @@ impl IntentFiles {
         }
     }
 
-    /// What cannot be deleted goes at the next start.
-    pub fn discard_spares(&self) {
-        let spares = std::mem::take(&mut self.files().spares);
-        for spare in spares {
-            let _ = fs::remove_file(spare.path);
+    /// Deletes the blank files. Any that remain are deleted at the next start.
+    pub fn discard_pooled(&self) {
+        let pool = std::mem::take(&mut self.files().pool);
+        for file in pool {
+            let _ = fs::remove_file(file.path);
         }
     }
 }
 
 impl IntentFile {
-    fn write_over(&self, mut content: Vec<u8>, bytes: usize) -> io::Result<File> {
+    fn overwrite(&self, mut content: Vec<u8>, bytes: usize) -> io::Result<File> {
         content.resize(bytes, b' ');
         let mut file = OpenOptions::new().write(true).open(&self.path)?;
         file.write_all(&content).map(|()| file)
@@ -146,7 +159,7 @@ impl IntentFile {
     fn write_durably(&mut self, content: Vec<u8>) -> io::Result<()> {
         let before = self.synced_bytes.take();
         let bytes = content.len().next_multiple_of(BLOCK_BYTES).max(before.unwrap_or(0));
-        let file = self.write_over(content, bytes)?;
+        let file = self.overwrite(content, bytes)?;
         if before.is_some() {
             file.sync_data()?;
         } else {
@@ -159,9 +172,9 @@ impl IntentFile {
     }
 }
 
-/// None: the file is blank or torn.
-fn intent_of(name: &str, content: &[u8]) -> io::Result<Option<Intent>> {
-    if let Some(text) = checksum::whole(content) {
+/// Returns `None` if the file is blank or torn.
+fn parse_intent(name: &str, content: &[u8]) -> io::Result<Option<Intent>> {
+    if let Some(text) = checksum::verify(content) {
         return Ok(Some(serde_json::from_slice(text)?));
     }
     // Earlier versions wrote no checksum, and named the file after the container.

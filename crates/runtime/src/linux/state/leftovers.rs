@@ -1,6 +1,5 @@
-//! What a runtime root has on the machine outside of its directory: mounts, cgroups, interfaces, processes.
-//!
-//! In: its names. Out: a line for each thing. Never: changes anything; sees what belongs to another root.
+//! Lists the host resources that belong to a runtime root: mounts, cgroups, interfaces and
+//! processes.
 
 use std::{fs, path::PathBuf};
 
@@ -8,13 +7,13 @@ use super::directories::Directories;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Whatever is there at this moment; nothing after `close_empty`.
-pub fn of(directories: &Directories) -> Vec<String> {
+/// Returns one line per resource. The list is empty after `close_empty`.
+pub fn list(directories: &Directories) -> Vec<String> {
     let root = directories.root().display().to_string();
     let mut found = Vec::new();
-    let mounts = crate::mounts::text().unwrap_or_default();
+    let mounts = crate::mounts::read_mountinfo().unwrap_or_default();
     found.extend(mounts.lines().filter(|line| line.contains(&root)).map(|line| format!("mount {line}")));
-    // Version 1 has a hierarchy for each controller, version 2 only the top.
+    // Cgroup v1 has a hierarchy per controller, while v2 is mounted at the top.
     let hierarchies = entries(CGROUPS).map(|entry| entry.path()).chain([PathBuf::from(CGROUPS)]);
     for hierarchy in hierarchies {
         for cgroup in [directories.cgroup_root(), directories.cgroup_shared()] {
@@ -25,12 +24,13 @@ pub fn of(directories: &Directories) -> Vec<String> {
         }
     }
     let bridge = directories.bridge();
-    // Not /sys/class/net, which shows one that is being taken down a moment longer.
+    // Avoid `/sys/class/net`, which briefly keeps listing deleted interfaces.
     let devices = fs::read_to_string("/proc/net/dev").unwrap_or_default();
     let interfaces = devices.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name.trim());
     found.extend(interfaces.filter(|name| *name == bridge || directories.is_veth(name)).map(|name| format!("interface {name}")));
     for process in entries("/proc") {
-        // Shims write to the log of the spawner that they were forked from; a container's first process names nothing of ours once it runs.
+        // Shims are identified by their stderr, the spawner's log. Container processes have no such
+        // marker.
         let log = fs::read_link(process.path().join("fd/2")).is_ok_and(|log| log.starts_with(directories.root()));
         let arguments = fs::read(process.path().join("cmdline")).unwrap_or_default();
         if log || String::from_utf8_lossy(&arguments).contains(&root) {

@@ -1,6 +1,4 @@
-//! Who may work on which sandbox or container at a time.
-//!
-//! In: ids. Out: locks that callers of this process share. Never: grows: a lock that nobody holds is dropped.
+//! In-process locks for sandboxes and containers. Unreferenced locks are dropped.
 
 use std::{
     collections::BTreeMap,
@@ -9,15 +7,18 @@ use std::{
 
 use tokio::sync::RwLock;
 
-/// Locks by id. Sandbox: shared to start containers, alone to create and remove. Container: alone to start.
+/// Locks by ID. A sandbox is read-locked to start containers and write-locked to create or remove
+/// it. A container is write-locked to start it.
 #[derive(Default)]
 pub struct Locks(Mutex<BTreeMap<String, Arc<RwLock<()>>>>);
 
 impl Locks {
+    /// Returns a sandbox's lock.
     pub fn sandbox(&self, id: &str) -> Arc<RwLock<()>> {
         self.get(format!("sandbox/{id}"))
     }
 
+    /// Returns a container's lock.
     pub fn container(&self, id: &str) -> Arc<RwLock<()>> {
         self.get(format!("container/{id}"))
     }
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_id_gets_the_same_lock_while_someone_has_it() {
+    fn shares_lock_while_referenced() {
         let locks = Locks::default();
         let first = locks.sandbox("a");
         assert!(Arc::ptr_eq(&first, &locks.sandbox("a")));

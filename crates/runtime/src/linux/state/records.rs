@@ -1,7 +1,7 @@
-//! The files that carry a container's life across crashes, and how they are written.
+//! The state files that the agent and shims use to track containers across crashes.
 //!
-//! In: specifications from the agent, facts from the shim. Out: the same, read back by whoever comes later.
-//! Never: leaves a half-written file (write aside, sync, rename); never rewrites `shim.json`: whoever creates it owns the container's fate.
+//! Records are replaced atomically. `shim.json` is created exactly once, and its creator owns the
+//! container.
 
 use std::{
     fs::{self, File},
@@ -19,37 +19,40 @@ use crate::linux::{cgroup::Layout, process::ProcessIdentity};
 
 /// The container's specification; written by the agent and durable before the shim is started.
 pub const CONTAINER: &str = "container.json";
-/// Who decides this container's fate; created once, by the shim or by an agent that gives the container up.
+/// The ownership claim. Created once, by the shim or by an agent that abandons the container.
 pub const SHIM: &str = "shim.json";
-/// The container's first process; written by the shim when it runs.
+/// The container's init process. Written by the shim once it is running.
 pub const RUNNING: &str = "running.json";
-/// How it ended; written by the shim, or by the agent when the shim is gone. Not synced: a crash of the machine makes it a lost container.
+/// The exit status. Written by the shim, or by the agent if the shim died. It is not synced, so
+/// after a host crash the container is reported as lost.
 pub const EXIT: &str = "exit.json";
-/// The user as the image defines it, for programs executed later; written by the first process.
+/// The user resolved from the image, for later execs. Written by the init process.
 pub const USER: &str = "user.json";
-/// A named pipe that the shim holds open while it attends to this container (`liveness`).
-pub const ATTENDANCE: &str = "attendance";
-/// The socket on which a running container's shim takes clients.
+/// A FIFO that the shim holds open while it is attached to the container. See `liveness`.
+pub const LIVENESS_FIFO: &str = "attendance";
+/// The socket on which the shim accepts attach clients.
 const ATTACH: &str = "attach";
 /// The sandbox's specification and address.
 pub const SANDBOX: &str = "sandbox.json";
-/// The process that holds the sandbox's process namespace, if its containers share one.
+/// The pause process, if the sandbox's containers share a PID namespace.
 pub const PROCESSES: &str = "processes.json";
 
-/// Where to bind or connect to the socket of the container with this (open) directory: longer paths do not fit into an address.
+/// Returns the attach socket's path through an open container directory, because the full path may
+/// not fit in `sun_path`.
 pub fn attach_socket(directory: BorrowedFd<'_>) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{ATTACH}", directory.as_raw_fd()))
 }
 
-/// The container with what the shim has to know about its sandbox.
+/// Everything a shim needs to start a container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Intent {
     pub spec: crate::ContainerSpec,
-    /// Also here, because this record is the durable one.
+    /// A copy of the sandbox record, since only the intent is durable.
     pub sandbox: SandboxRecord,
-    /// Joined namespaces, by kind (`net`, `ipc`, `uts`): files that pin them. No `net` with the host's network.
+    /// The kind (`net`, `ipc`, `uts`) and pin path of each namespace to join. Host-network Pods
+    /// have no `net`.
     pub namespaces: Vec<(String, PathBuf)>,
-    /// The Pod's `/dev/shm` (`shared_memory`); `None`: the container has its own, or the machine's.
+    /// The Pod's `/dev/shm`, or `None` for a private one or the host's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_memory: Option<PathBuf>,
     /// The directory of the Pod's shared `/etc` files; `None`: the container has private copies.
@@ -57,48 +60,50 @@ pub struct Intent {
     pub shared_etc: Option<PathBuf>,
     /// `/piecework/<root>/<pod>/<container>` below each cgroup mount.
     pub cgroup: String,
-    /// The one that it enters instead for controllers of which ordinary containers share one (`shared`).
+    /// The cgroup used instead of `cgroup` in shared v1 hierarchies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_cgroup: Option<String>,
-    /// A process of the namespace that the container joins; `None`: it has one of its own, or the machine's.
+    /// A process whose PID namespace to join, or `None` for a private one or the host's.
     pub processes: Option<ProcessIdentity>,
-    /// The boot of the machine in which this was intended: in a later one it is not known whether it ran.
+    /// The boot ID at the time of writing. After a reboot, it is unknown whether the container ran.
     pub boot: String,
-    /// The lowest layer of every container, and an empty directory that every container mounts over in its own mount namespace.
+    /// The bottom layer of every container.
     pub base: PathBuf,
+    /// An empty directory that the container mounts over in its own mount namespace.
     pub mount_point: PathBuf,
-    /// Where what it writes to its root filesystem goes; made by the shim unless it is prepared (`rootfs_pool`).
+    /// The directory of the writable layer. The shim mounts the overlay unless it comes from
+    /// `rootfs_pool`.
     pub root: PathBuf,
 }
 
 impl Intent {
-    /// Whether it begins in a process namespace of its own, where nobody of any container sees it.
-    pub fn has_own_processes(&self) -> bool {
+    /// Returns whether the container starts in a new PID namespace, invisible to other containers.
+    pub fn has_private_pid_namespace(&self) -> bool {
         !self.sandbox.spec.host_pid && !self.shares_processes()
     }
 
-    /// Whether processes of other containers are in its process namespace.
+    /// Returns whether the container shares a PID namespace with other containers.
     pub fn shares_processes(&self) -> bool {
-        self.sandbox.spec.share_processes || self.spec.sees_processes_of.is_some()
+        self.sandbox.spec.share_processes || self.spec.target_container.is_some()
     }
 }
 
 impl Intent {
-    /// The cgroup that it is in, for one v1 controller.
+    /// Returns the container's cgroup for a v1 controller.
     pub fn cgroup_for(&self, layout: &Layout, controller: &str) -> &str {
         self.shared_cgroup.as_deref().filter(|_| layout.is_shared(controller)).unwrap_or(&self.cgroup)
     }
 
-    /// The Pod's files below `/etc`.
+    /// Returns the Pod's `/etc` files.
     pub fn etc(&self) -> &[EtcFile] {
         &self.sandbox.etc
     }
 }
 
-/// A file that all containers of a Pod get over their image's.
+/// A file mounted into every container of a Pod.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EtcFile {
-    /// Absolute, in the container.
+    /// The absolute path inside the container.
     pub target: String,
     pub content: String,
 }
@@ -107,7 +112,7 @@ pub struct EtcFile {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Claim {
     Shim(ProcessIdentity),
-    /// An agent found the intent without a shim and gave up on it: a late shim must not run it.
+    /// An agent abandoned the unclaimed intent, so a late shim must not run it.
     Abandoned,
 }
 
@@ -116,7 +121,8 @@ pub enum Claim {
 pub struct Running {
     pub init: ProcessIdentity,
     pub started_at: Timestamp,
-    /// Its cgroup decides which device nodes it can open. Earlier versions do not say so, and had it on v1 only.
+    /// Whether its cgroup restricts device access. Absent in records from earlier versions, which
+    /// did so only on v1.
     #[serde(default)]
     pub restricts_devices: bool,
 }
@@ -125,24 +131,30 @@ pub struct Running {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct SandboxRecord {
     pub spec: crate::SandboxSpec,
-    /// By which others reach the Pod.
+    /// The Pod IP.
     pub address: Option<Ipv4Addr>,
     pub created_at: Timestamp,
     pub etc: Vec<EtcFile>,
-    /// Its address on the machine's own bridge, by which it reaches Services, if CNI plugins gave it the other one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub for_services: Option<Ipv4Addr>,
+    /// The bridge address for reaching Services, if CNI plugins assigned the Pod IP.
+    #[serde(rename = "for_services", default, skip_serializing_if = "Option::is_none")]
+    pub services_address: Option<Ipv4Addr>,
 }
 
 impl SandboxRecord {
-    /// The address of the machine's own bridge that it takes.
-    pub fn on_bridge(&self) -> Option<Ipv4Addr> {
-        self.for_services.or(self.address)
+    /// Returns the sandbox's address on the built-in bridge.
+    pub fn bridge_address(&self) -> Option<Ipv4Addr> {
+        self.services_address.or(self.address)
     }
 }
 
-/// Reads a record; `Ok(None)` if the file does not exist. One that breaks off, is empty or has zeros, was never durable: that is what a
-/// crash of the machine makes of a file whose name reached the disk before its content, and nothing was done that relied on it.
+/// Reads a record. Returns `None` if the file is missing.
+///
+/// Empty, truncated and zero-filled files count as missing. A host crash leaves these when the
+/// record never became durable, so nothing relied on it.
+///
+/// # Errors
+///
+/// Fails on I/O errors and on any other invalid content.
 pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Ok(bytes) => match serde_json::from_slice(&bytes) {
@@ -155,13 +167,21 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     }
 }
 
-/// Replaces `path` so that a crash, of the machine too if `durable`, leaves the old or the new content.
+/// Replaces `path` atomically. With `durable`, the write also survives a host crash.
+///
+/// # Errors
+///
+/// Fails if serializing, writing or syncing fails.
 pub fn write<T: Serialize>(path: &Path, value: &T, durable: bool) -> io::Result<()> {
     let durability = if durable { Durability::Synced } else { Durability::Unsynced };
     write_atomic(path, &serde_json::to_vec(value).map_err(io::Error::other)?, 0o644, durability)
 }
 
-/// Creates `path` if nobody else has: `Ok(false)` if it exists. The content is complete as soon as the name is there.
+/// Atomically creates `path` with its content. Returns `false` if it already exists.
+///
+/// # Errors
+///
+/// Fails if serializing or writing fails.
 pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     // `tempfile_in` and writes to a `NamedTempFile` wrap errors, which would hide `raw_os_error`.
@@ -173,7 +193,11 @@ pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
     }
 }
 
-/// Makes the names in the directory of `path` durable.
+/// Syncs the directory that contains `path`.
+///
+/// # Errors
+///
+/// Fails if it cannot be opened or synced.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) => File::open(parent)?.sync_all(),
@@ -187,18 +211,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_is_won_once() {
+    fn only_first_claim_succeeds() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(SHIM);
         assert!(claim(&path, &Claim::Abandoned).unwrap());
         let late = Claim::Shim(ProcessIdentity { pid: 7, start_time: 1, boot: "b".into() });
         assert!(!claim(&path, &late).unwrap());
         assert_eq!(read::<Claim>(&path).unwrap(), Some(Claim::Abandoned));
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "nothing is left aside");
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file should remain");
     }
 
     #[test]
-    fn a_missing_record_is_none_and_a_broken_one_an_error() {
+    fn distinguishes_missing_from_corrupt_records() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(RUNNING);
         assert_eq!(read::<Running>(&path).unwrap(), None);

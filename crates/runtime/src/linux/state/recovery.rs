@@ -1,7 +1,7 @@
-//! Putting things right after crashes, and leaving nothing behind at the end.
+//! Crash recovery and final cleanup.
 //!
-//! In: the directories of a root and what the kernel still holds in its name. Out: the two in agreement.
-//! Never: touches a running container, or anything of another root.
+//! Reconciles a runtime root's records with its kernel resources. Running containers and other
+//! roots are left alone.
 
 use std::{collections::BTreeSet, fs, sync::Arc};
 
@@ -15,33 +15,39 @@ use crate::{
     linux::{
         cgroup::{Layout, hierarchy},
         cni,
-        containers::{self, names, rootfs_pool::Roots},
+        containers::{self, list_names, rootfs_pool::RootfsPool},
         network::Network,
-        sandbox::{self, Machine, namespaces::Pins, trash},
+        sandbox::{self, HostContext, namespaces::PinnedNamespaces, trash},
         shims::spawner::Spawner,
     },
 };
 
-/// Where earlier versions had what is `Directories::cgroup_shared` now; no sandbox has such an id.
-const EARLIER_SHARED: &str = ".shared";
+/// The name that earlier versions used for `Directories::cgroup_shared`. It is not a valid sandbox
+/// ID.
+const LEGACY_SHARED_CGROUP: &str = ".shared";
 
-/// Called when the runtime is opened, before anything else runs in this process.
+/// Removes leaked resources and rebuilds the network state. Runs at startup, before any other
+/// operation.
+///
+/// # Errors
+///
+/// Fails if the records cannot be read or leaked interfaces cannot be deleted.
 pub fn recover(
     directories: &Directories,
     intents: &IntentFiles,
     layout: &Layout,
     spawner: &Spawner,
-    roots: &Arc<Roots>,
+    roots: &Arc<RootfsPool>,
 ) -> Result<Network, Error> {
     let mut addresses = BTreeSet::new();
     let mut unfinished = BTreeSet::new();
-    let mut kept = BTreeSet::new();
-    for id in names(&directories.sandboxes())? {
+    let mut live = BTreeSet::new();
+    for id in list_names(&directories.sandboxes())? {
         let directory = directories.sandboxes().join(&id);
-        match sandbox::record(&directory)? {
+        match sandbox::read_record(&directory)? {
             Some(record) => {
-                addresses.extend(record.on_bridge());
-                kept.insert(id);
+                addresses.extend(record.bridge_address());
+                live.insert(id);
             }
             None => {
                 unfinished.insert(id);
@@ -51,49 +57,57 @@ pub fn recover(
     for directory in layout.directories(&directories.cgroup_root()) {
         for child in hierarchy::children(&directory) {
             let name = child.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            // What is in the shared one is also in a sandbox's.
-            if !kept.contains(&name) && name != EARLIER_SHARED {
+            // Processes in the shared cgroup are also in their sandbox's.
+            if !live.contains(&name) && name != LEGACY_SHARED_CGROUP {
                 let path = directories.cgroup_sandbox(&name);
-                tracing::info!(cgroup = path, "removing a cgroup that an earlier crash left");
+                tracing::info!(cgroup = path, "removing a cgroup leaked by an earlier crash");
                 if let Err(error) = hierarchy::kill(layout, &path).and_then(|()| hierarchy::remove(layout, &path)) {
-                    tracing::warn!(cgroup = path, %error, "a cgroup is left until the next start");
+                    tracing::warn!(cgroup = path, %error, "failed to remove a cgroup; will retry at the next start");
                 }
             }
         }
     }
     let network = Network::new(directories.clone(), addresses)?;
-    let machine = Machine { directories, intents, layout, network: &network, spawner, cni: None, roots };
+    let host = HostContext { directories, intents, layout, network: &network, spawner, cni: None, roots };
     for id in unfinished {
-        // The creation did not get as far as its record, or the removal not to its end.
+        // Creation or removal was interrupted.
         tracing::info!(sandbox = id, "removing an unfinished sandbox");
         let directory = directories.sandboxes().join(&id);
-        if let Err(error) = containers::end_all(machine, &directory, true).and_then(|_| sandbox::tear_down(machine, &id, &directory, None))
+        if let Err(error) = containers::terminate_all(host, &directory, true).and_then(|_| sandbox::tear_down(host, &id, &directory, None))
         {
-            tracing::warn!(sandbox = id, %error, "an unfinished sandbox is left until the next start");
+            tracing::warn!(sandbox = id, %error, "failed to remove an unfinished sandbox; will retry at the next start");
         }
     }
-    trash::recover(machine, |id| kept.contains(id))?;
-    cni::recover(directories, |id| kept.contains(id))?;
+    trash::recover(host, |id| live.contains(id))?;
+    cni::recover(directories, |id| live.contains(id))?;
     tmpfs::sweep_roots(directories)?;
-    network.collect_leaks(kept.iter().filter_map(|id| Pins::all(&directories.sandboxes().join(id)).network_number()))?;
+    network.remove_leaked_veths(live.iter().filter_map(|id| PinnedNamespaces::all(&directories.sandboxes().join(id)).network_inode()))?;
     Ok(network)
 }
 
-/// Removes what all sandboxes share, if there are none.
-pub fn close_empty(machine: Machine<'_>) -> Result<(), Error> {
-    if !names(&machine.directories.sandboxes())?.is_empty() {
+/// Removes the shared resources if no sandboxes remain.
+///
+/// # Errors
+///
+/// Fails if sandboxes cannot be listed or [`remove_common`] fails.
+pub fn close_empty(host: HostContext<'_>) -> Result<(), Error> {
+    if !list_names(&host.directories.sandboxes())?.is_empty() {
         return Ok(());
     }
-    remove_common(machine.directories, machine.layout, machine.network)
+    remove_common(host.directories, host.layout, host.network)
 }
 
-/// Removes what the sandboxes of a root had together. None is left.
+/// Removes a root's network and parent cgroups. No sandboxes may remain.
+///
+/// # Errors
+///
+/// Fails if one of them cannot be removed.
 pub fn remove_common(directories: &Directories, layout: &Layout, network: &Network) -> Result<(), Error> {
     network.remove()?;
     for cgroup in [directories.cgroup_root(), directories.cgroup_shared()] {
         hierarchy::remove(layout, &cgroup)?;
     }
-    // The top is shared with other roots: only the last one succeeds.
+    // The top-level cgroup is shared, so this succeeds only for the last root.
     for directory in layout.directories(CGROUP_TOP) {
         let _ = fs::remove_dir(directory);
     }

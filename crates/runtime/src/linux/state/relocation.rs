@@ -1,8 +1,7 @@
-//! A runtime root that was moved, or copied, since a runtime opened it last.
+//! Handles a runtime root that was moved or copied since it was last opened.
 //!
-//! In: the root, and where it was then. Out: an error while its Pods may run: they have files open at the old place, and what they have on
-//! the machine is named after it. Otherwise nothing is left that has the old names.
-//! Never: touches what belongs to a root that is still at the old place: this one is a copy of it.
+//! Running Pods use the old path, and host resources are named after it, so a root with Pods is
+//! rejected. Otherwise the old resources are removed, unless the original root still exists.
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
@@ -10,37 +9,40 @@ use super::{directories::Directories, records, recovery};
 use crate::{
     Error,
     error::Context as _,
-    linux::{cgroup::Layout, containers::names, network::Network},
+    linux::{cgroup::Layout, containers::list_names, network::Network},
 };
 
-/// Where the root was. Not synced: when the machine has crashed nothing runs.
+/// Stores the root's last path. It is not synced, since no Pods survive a host crash.
 const RECORD: &str = "path.json";
 
-/// Called before anything else is looked at or made in the root.
-pub fn settle(directories: &Directories, layout: &Layout) -> Result<(), Error> {
+/// Checks for a move and records the current path. Call this before any other access to the root.
+///
+/// # Errors
+///
+/// Fails if the root was moved while it had Pods, or the record is inaccessible.
+pub fn check(directories: &Directories, layout: &Layout) -> Result<(), Error> {
     let (root, record) = (directories.root(), directories.root().join(RECORD));
-    let before: Option<PathBuf> = records::read(&record).context(|| format!("read {}", record.display()))?;
-    if before.as_deref() == Some(root) {
+    let previous: Option<PathBuf> = records::read(&record).context(|| format!("read {}", record.display()))?;
+    if previous.as_deref() == Some(root) {
         return Ok(());
     }
-    if let Some(before) = before {
-        if !names(&directories.sandboxes())?.is_empty() {
+    if let Some(previous) = previous {
+        if !list_names(&directories.sandboxes())?.is_empty() {
             return Err(Error::Failed(format!(
-                "{} was {} when its Pods started, which may still run there: move it back and delete them before you move it \
-                 (if it is a copy, remove {})",
+                "{} was {} when its Pods started, and they may still be running: move it back and delete them before moving it (if it is a copy, remove {})",
                 root.display(),
-                before.display(),
+                previous.display(),
                 directories.live().display()
             )));
         }
-        // A link from there to here is no other root.
-        let is_copy = fs::canonicalize(&before).is_ok_and(|found| found != root);
+        // A symlink at the old path does not count as a separate root.
+        let is_copy = fs::canonicalize(&previous).is_ok_and(|resolved| resolved != root);
         if !is_copy {
-            // Of a server that was killed: its bridge has the addresses that this one's will get.
-            let old = Directories::new(before);
+            // A killed server may have left a bridge with the same subnet.
+            let old = Directories::new(previous);
             let removed = Network::new(old.clone(), BTreeSet::new()).and_then(|network| recovery::remove_common(&old, layout, &network));
             if let Err(error) = removed {
-                tracing::warn!(%error, "something is left on the machine from when {} was {}", root.display(), old.root().display());
+                tracing::warn!(%error, "failed to remove the host resources of {} from its previous location {}", root.display(), old.root().display());
             }
         }
     }
@@ -53,24 +55,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_without_pods_may_a_root_have_moved() {
-        let place = tempfile::tempdir().unwrap();
-        let place = fs::canonicalize(place.path()).unwrap();
-        let (here, there) = (Directories::new(place.join("here")), Directories::new(place.join("there")));
-        let settled = |directories: &Directories| settle(directories, &Layout::Absent).map_err(|error| error.to_string());
+    fn rejects_moved_root_with_pods() {
+        let base = tempfile::tempdir().unwrap();
+        let base = fs::canonicalize(base.path()).unwrap();
+        let (original, moved) = (Directories::new(base.join("here")), Directories::new(base.join("there")));
+        let run_check = |directories: &Directories| check(directories, &Layout::Absent).map_err(|error| error.to_string());
         let recorded = |directories: &Directories| records::read::<PathBuf>(&directories.root().join(RECORD)).unwrap().unwrap();
-        fs::create_dir_all(here.sandbox("p").unwrap()).unwrap();
-        // Of an earlier version, which left no record.
-        settled(&here).unwrap();
-        settled(&here).unwrap();
-        fs::rename(here.root(), there.root()).unwrap();
-        let refused = settled(&there).unwrap_err();
-        assert!(refused.starts_with(&format!("{} was {} when", there.root().display(), here.root().display())), "{refused}");
-        fs::rename(there.root(), here.root()).unwrap();
-        settled(&here).unwrap();
-        fs::remove_dir(here.sandbox("p").unwrap()).unwrap();
-        fs::rename(here.root(), there.root()).unwrap();
-        settled(&there).unwrap();
-        assert_eq!(recorded(&there), there.root());
+        fs::create_dir_all(original.sandbox("p").unwrap()).unwrap();
+        // A root from an earlier version has no record.
+        run_check(&original).unwrap();
+        run_check(&original).unwrap();
+        fs::rename(original.root(), moved.root()).unwrap();
+        let error = run_check(&moved).unwrap_err();
+        assert!(error.starts_with(&format!("{} was {} when", moved.root().display(), original.root().display())), "{error}");
+        fs::rename(moved.root(), original.root()).unwrap();
+        run_check(&original).unwrap();
+        fs::remove_dir(original.sandbox("p").unwrap()).unwrap();
+        fs::rename(original.root(), moved.root()).unwrap();
+        run_check(&moved).unwrap();
+        assert_eq!(recorded(&moved), moved.root());
     }
 }

@@ -1,8 +1,8 @@
-//! The runtime's state of this boot: a filesystem in memory for everything that means nothing after a reboot.
+//! The tmpfs at `live/`, which holds state that is valid only for the current boot.
 //!
-//! In: the root directory. Out: `live/` mounted, filled with what may have run before a reboot (`intent_files`).
-//! Never: needs more than a file's worth of disk for a container: making and deleting files is what short containers spent most of their
-//! time on (an ext4 without a journal looks at every file deleted within five seconds whenever it makes one).
+//! Creating and deleting files on disk would dominate a short container's run time: ext4 without a
+//! journal scans the inodes deleted in the last five seconds on every create. Only the intent (see
+//! `intent_files`) goes to disk, and is restored here after a reboot.
 
 use std::{
     fs, io,
@@ -21,58 +21,73 @@ use super::{
 use crate::{
     Error,
     error::Context as _,
-    linux::containers::{names, rootfs_pool},
+    linux::containers::{list_names, rootfs_pool},
 };
 
-/// Held while the filesystem comes or goes: it goes with the last sandbox, so that an idle server, or one that was killed, has no mount.
-static COMING_AND_GOING: Mutex<()> = Mutex::new(());
+/// Serializes mounting and unmounting. The tmpfs exists only while sandboxes do, so an idle server
+/// leaves no mount behind if it is killed.
+static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 
-/// Finds the filesystem of an earlier process, or makes it if something may have run before a reboot: that is put back, for callers to
-/// learn that it is lost.
+/// Creates the state directories and restores containers from earlier boots, so that they are
+/// reported as lost.
+///
+/// # Errors
+///
+/// Fails if the directories, the tmpfs or the records cannot be set up.
 pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
-    let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let is_new = !directories.intents().exists();
     for directory in [directories.live(), directories.intents(), directories.roots()] {
-        fs::create_dir_all(&directory).context(|| format!("make {}", directory.display()))?;
+        fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
     }
-    // An intent is no more durable than the names on the way to it.
+    // An intent is durable only if its parent directories are.
     for directory in directories.intents().ancestors().take(if is_new { 2 } else { 0 }) {
-        records::sync_directory(directory).context(|| format!("make {} durable", directory.display()))?;
+        records::sync_directory(directory).context(|| format!("sync {}", directory.display()))?;
     }
     for intent in intents.adopt()? {
-        mount_once(directories)?;
+        ensure_mounted(directories)?;
         restore(directories, &intent)?;
     }
     Ok(())
 }
 
-/// Makes a sandbox's directory, with the filesystem below it.
-pub fn make_directory(directories: &Directories, containers: &Path) -> Result<(), Error> {
-    let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
-    mount_once(directories)?;
-    fs::create_dir_all(containers).context(|| format!("make {}", containers.display()))
+/// Creates a sandbox's directory, mounting the tmpfs if needed.
+///
+/// # Errors
+///
+/// Fails if mounting or creating fails.
+pub fn create_sandbox_directory(directories: &Directories, containers: &Path) -> Result<(), Error> {
+    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    ensure_mounted(directories)?;
+    fs::create_dir_all(containers).context(|| format!("create {}", containers.display()))
 }
 
-/// Takes the filesystem away, and the files that wait for intents, if no sandbox is left.
+/// Unmounts the tmpfs and deletes the pooled intent files if no sandboxes remain.
+///
+/// # Errors
+///
+/// Fails if the tmpfs cannot be listed or unmounted.
 pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
-    let _alone = COMING_AND_GOING.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = MOUNT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let live = directories.live();
     let step = || format!("unmount {}", live.display());
-    let used = || Ok::<_, Error>(!names(&directories.sandboxes())?.is_empty() || !names(&directories.trash())?.is_empty());
-    if !live.exists() || !mounted(&live).context(step)? || used()? {
+    let used = || Ok::<_, Error>(!list_names(&directories.sandboxes())?.is_empty() || !list_names(&directories.trash())?.is_empty());
+    if !live.exists() || !is_mounted(&live).context(step)? || used()? {
         return Ok(());
     }
-    intents.discard_spares();
-    // Detached: a program that is being started has this one's open files for a moment, which would keep it busy. There is nothing in it.
+    intents.discard_pooled();
+    // Unmount lazily, because a child being spawned briefly holds copies of our fds. The tmpfs is
+    // empty.
     umount2(&live, MntFlags::MNT_DETACH).context(step)
 }
 
-fn mount_once(directories: &Directories) -> Result<(), Error> {
+fn ensure_mounted(directories: &Directories) -> Result<(), Error> {
     let live = directories.live();
     let step = || format!("prepare {}", live.display());
-    if !mounted(&live).context(step)? {
+    if !is_mounted(&live).context(step)? {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-        // With the kernel's own size, half of the machine's memory: a Pod that fills what all share keeps the others from starting.
+        // Keep the default size, half of RAM. A Pod that filled a small shared tmpfs would block
+        // all others.
         mount(Some("tmpfs"), &live, Some("tmpfs"), flags, Some("mode=700")).context(step)?;
     }
     for directory in [directories.sandboxes(), directories.trash()] {
@@ -81,16 +96,16 @@ fn mount_once(directories: &Directories) -> Result<(), Error> {
     Ok(())
 }
 
-fn mounted(live: &Path) -> io::Result<bool> {
-    let above = live.parent().unwrap_or(live);
-    Ok(fs::metadata(live)?.dev() != fs::metadata(above)?.dev())
+fn is_mounted(live: &Path) -> io::Result<bool> {
+    let parent = live.parent().unwrap_or(live);
+    Ok(fs::metadata(live)?.dev() != fs::metadata(parent)?.dev())
 }
 
 fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
     let sandbox = directories.sandbox(&intent.spec.sandbox)?;
     let container = directories.container(&intent.spec.sandbox, &intent.spec.id)?;
     if container.join(records::CONTAINER).exists() {
-        // Put back by an earlier start of this boot.
+        // Already restored during this boot.
         return Ok(());
     }
     let step = || format!("restore {}", container.display());
@@ -99,30 +114,39 @@ fn restore(directories: &Directories, intent: &Intent) -> Result<(), Error> {
     records::write(&container.join(records::CONTAINER), intent, false).context(step)
 }
 
-/// The containers below a sandbox's directory need not be remembered any more; `free` takes their roots, and whether all of the sandbox
-/// were secluded.
-pub fn forget(files: &IntentFiles, sandbox: &Path, free: impl Fn(&Path, bool)) -> Result<(), Error> {
+/// Removes the records of a sandbox's containers. `release_rootfs` receives each rootfs and whether
+/// all containers were isolated.
+///
+/// # Errors
+///
+/// Fails if a record cannot be read or deleted.
+pub fn remove_containers(files: &IntentFiles, sandbox: &Path, release_rootfs: impl Fn(&Path, bool)) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
-    let ids = names(&containers)?;
+    let ids = list_names(&containers)?;
     let mut intents: Vec<Intent> = Vec::new();
     for id in &ids {
         let record = containers.join(id).join(records::CONTAINER);
         intents.extend(records::read(&record).context(|| format!("read {}", record.display()))?);
     }
-    // Of one that an earlier try has forgotten, nobody knows.
-    let secluded = intents.len() == ids.len() && intents.iter().all(|intent| rootfs_pool::is_secluded(&intent.sandbox.spec, &intent.spec));
+    // If an earlier attempt already removed a record, that container's isolation is unknown.
+    let isolated = intents.len() == ids.len() && intents.iter().all(|intent| rootfs_pool::is_isolated(&intent.sandbox.spec, &intent.spec));
     for id in &ids {
-        forget_one(files, &containers.join(id), id)?;
+        remove_records(files, &containers.join(id), id)?;
     }
-    // Only now: another container may get it at once, and whoever finds a record takes the root that it names for this one's.
-    intents.iter().for_each(|intent| free(&intent.root, secluded));
+    // Release last: a rootfs can be reused immediately, so no record may still refer to it.
+    intents.iter().for_each(|intent| release_rootfs(&intent.root, isolated));
     Ok(())
 }
 
-/// Nothing says any more that the container of this directory may have run.
-pub fn forget_one(files: &IntentFiles, container: &Path, id: &str) -> Result<(), Error> {
-    files.forget(id)?;
-    // The claim before all else that is left: its shim may have another container by now, and only the other files say so.
+/// Removes a container's intent and claim.
+///
+/// # Errors
+///
+/// Fails if a file cannot be deleted.
+pub fn remove_records(files: &IntentFiles, container: &Path, id: &str) -> Result<(), Error> {
+    files.remove(id)?;
+    // Delete the claim before the remaining files, which are the only evidence that its shim has
+    // moved on to another container.
     for record in [records::CONTAINER, records::SHIM].map(|name| container.join(name)) {
         match fs::remove_file(&record) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).context(|| format!("delete {}", record.display())),
@@ -132,25 +156,29 @@ pub fn forget_one(files: &IntentFiles, container: &Path, id: &str) -> Result<(),
     Ok(())
 }
 
-/// Root filesystems of containers that are gone or have ended: what an earlier process had prepared, nobody uses again.
+/// Deletes every rootfs that no live container uses, including a previous run's pool.
+///
+/// # Errors
+///
+/// Fails if the directories or records cannot be read.
 pub fn sweep_roots(directories: &Directories) -> Result<(), Error> {
-    let mut known = std::collections::BTreeSet::new();
-    for place in [directories.sandboxes(), directories.trash()] {
-        for sandbox in names(&place)? {
-            let containers = place.join(sandbox).join(CONTAINERS);
-            for id in names(&containers)? {
+    let mut in_use = std::collections::BTreeSet::new();
+    for parent in [directories.sandboxes(), directories.trash()] {
+        for sandbox in list_names(&parent)? {
+            let containers = parent.join(sandbox).join(CONTAINERS);
+            for id in list_names(&containers)? {
                 let container = containers.join(id);
                 if container.join(records::EXIT).exists() {
                     continue;
                 }
                 let record = container.join(records::CONTAINER);
                 let intent: Option<Intent> = records::read(&record).context(|| format!("read {}", record.display()))?;
-                known.extend(intent.map(|intent| intent.root));
+                in_use.extend(intent.map(|intent| intent.root));
             }
         }
     }
-    let all = names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
-    all.filter(|root| !known.contains(root)).for_each(|root| rootfs_pool::discard(&root));
+    let all = list_names(&directories.roots())?.into_iter().map(|name| directories.roots().join(name));
+    all.filter(|root| !in_use.contains(root)).for_each(|root| rootfs_pool::discard(&root));
     Ok(())
 }
 
@@ -161,18 +189,18 @@ mod tests {
 
     #[test]
     #[ignore = "requires root"]
-    fn has_the_size_that_the_kernel_gives_and_goes_with_the_last_sandbox() {
+    fn uses_default_size_and_unmounts_when_empty() {
         let root = tempfile::tempdir().unwrap();
         let directories = Directories::new(fs::canonicalize(root.path()).unwrap());
         let intents = IntentFiles::new(directories.intents());
         open(&directories, &intents).unwrap();
-        make_directory(&directories, &directories.containers("p").unwrap()).unwrap();
+        create_sandbox_directory(&directories, &directories.containers("p").unwrap()).unwrap();
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         fs::remove_dir_all(directories.sandbox("p").unwrap()).unwrap();
         close_empty(&directories, &intents).unwrap();
         let live = directories.live();
-        assert!(!mounted(&live).unwrap());
-        let own = mounts.lines().find(|line| line.contains(live.to_str().unwrap())).unwrap();
-        assert!(!own.contains("size="), "{own}");
+        assert!(!is_mounted(&live).unwrap());
+        let entry = mounts.lines().find(|line| line.contains(live.to_str().unwrap())).unwrap();
+        assert!(!entry.contains("size="), "{entry}");
     }
 }

@@ -1,6 +1,5 @@
-//! Which capabilities a container's processes can have at most, and taking all others away.
-//!
-//! In: the default set, plus and minus what the Pod says. Out: one set, and processes that have no more. Never: adds an unknown name.
+//! Computes a container's capability set from the defaults and its security context, and applies
+//! it.
 //!
 //! Capabilities are per thread, so only the single-threaded children of a shim change them.
 
@@ -16,7 +15,7 @@ use crate::{Error, Security};
 /// CAP_SYS_ADMIN as a mask.
 pub const SYS_ADMIN: u64 = CapabilitySet::SYS_ADMIN.bits();
 
-/// What Docker and containerd grant a container that asks for nothing.
+/// The default set of Docker and containerd.
 const DEFAULT: &[&str] = &[
     "AUDIT_WRITE",
     "CHOWN",
@@ -33,7 +32,7 @@ const DEFAULT: &[&str] = &[
     "SETUID",
     "SYS_CHROOT",
 ];
-/// All capabilities by number (capabilities(7), up to Linux 5.9, the newest).
+/// All capabilities in numeric order. The newest was added in Linux 5.9. See capabilities(7).
 const ALL: &[&str] = &[
     "CHOWN",
     "DAC_OVERRIDE",
@@ -78,32 +77,37 @@ const ALL: &[&str] = &[
     "CHECKPOINT_RESTORE",
 ];
 
-/// What a container gets.
+/// The capabilities granted to a container.
 #[derive(Debug, Clone)]
-pub struct Granted {
-    /// Without `CAP_`.
+pub struct Capabilities {
+    /// Names without the `CAP_` prefix.
     pub names: BTreeSet<&'static str>,
-    /// As in `/proc/PID/status`.
+    /// The bit mask, as in `/proc/PID/status`.
     pub mask: u64,
 }
 
-/// `restricts_devices`: access to device nodes is decided by the container's cgroup. Where it is not, a node that can be made could be
+/// Returns a container's capabilities.
+///
+/// Unless its cgroup `restricts_devices`, `MKNOD` is dropped, because any node it created could be
 /// opened.
-pub fn granted(security: &Security, restricts_devices: bool) -> Result<Granted, Error> {
-    let mut names = of(security);
+///
+/// # Errors
+///
+/// Fails if `MKNOD` was explicitly requested but must be dropped.
+pub fn resolve(security: &Security, restricts_devices: bool) -> Result<Capabilities, Error> {
+    let mut names = requested(security);
     if !restricts_devices && !security.privileged && names.contains("MKNOD") {
-        let asked = |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
-        if security.add_capabilities.iter().any(asked) {
+        let is_mknod = |name: &String| ["MKNOD", "CAP_MKNOD"].contains(&name.to_uppercase().as_str());
+        if security.add_capabilities.iter().any(is_mknod) {
             return Err(Error::Failed(
-                "capability MKNOD cannot be granted on this machine: access to devices is not restricted without the v1 devices controller, \
-                 or BPF on cgroup v2"
+                "capability MKNOD cannot be granted on this host: restricting device access requires the v1 devices controller or BPF on cgroup v2"
                     .into(),
             ));
         }
         names.remove("MKNOD");
     }
     let mask = mask(&names);
-    Ok(Granted { names, mask })
+    Ok(Capabilities { names, mask })
 }
 
 /// The bit mask of a set, as in `/proc/PID/status`.
@@ -111,7 +115,11 @@ fn mask(set: &BTreeSet<&'static str>) -> u64 {
     ALL.iter().enumerate().filter(|(_, name)| set.contains(*name)).map(|(bit, _)| 1 << bit).sum()
 }
 
-/// Nothing outside `mask` can be gained by executing a program any more.
+/// Drops everything outside `mask` from the bounding set.
+///
+/// # Errors
+///
+/// Fails if `PR_CAPBSET_DROP` fails.
 pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
     for bit in 0..64u64 {
         if mask & (1 << bit) != 0 {
@@ -127,33 +135,42 @@ pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// The next change from root to another user takes no capabilities away.
-pub fn keep_over_change_of_user() -> Result<(), String> {
+/// Keeps the permitted capabilities when switching away from root.
+///
+/// # Errors
+///
+/// Fails if `PR_SET_KEEPCAPS` fails.
+pub fn keep_across_setuid() -> Result<(), String> {
     thread::set_keep_capabilities(true).map_err(|error| format!("keep capabilities: {error}"))
 }
 
-/// Sets permitted and effective capabilities, as far as this process has them; none is inheritable or ambient. `dormant` ones
-/// are only permitted.
-pub fn set(mask: u64, dormant: u64) -> Result<(), String> {
+/// Sets the effective set to `mask` and the permitted set to `mask | permitted_only`, limited to
+/// what the process has. Clears the inheritable and ambient sets.
+///
+/// # Errors
+///
+/// Fails if the kernel rejects the change.
+pub fn set(mask: u64, permitted_only: u64) -> Result<(), String> {
     let describe = |error: Errno| format!("set capabilities: {error}");
     let available = thread::capabilities(None).map_err(describe)?.permitted;
     let sets = CapabilitySets {
         effective: CapabilitySet::from_bits_retain(mask) & available,
-        permitted: CapabilitySet::from_bits_retain(mask | dormant) & available,
+        permitted: CapabilitySet::from_bits_retain(mask | permitted_only) & available,
         inheritable: CapabilitySet::empty(),
     };
     thread::set_capabilities(None, sets).map_err(describe)?;
     thread::clear_ambient_capability_set().map_err(describe)
 }
 
-/// Names without `CAP_`. In containerd's order: `ALL` is added, `ALL` is dropped, names are added, names are dropped.
-pub fn of(security: &Security) -> BTreeSet<&'static str> {
+/// Applies a security context to the default set in containerd's order: add `ALL`, drop `ALL`, add
+/// names, drop names.
+pub fn requested(security: &Security) -> BTreeSet<&'static str> {
     if security.privileged {
         return ALL.iter().copied().collect();
     }
-    let plain = |given: &String| given.to_uppercase().trim_start_matches("CAP_").to_owned();
+    let normalize = |name: &String| name.to_uppercase().trim_start_matches("CAP_").to_owned();
     let [mut add, drop] =
-        [&security.add_capabilities, &security.drop_capabilities].map(|list| list.iter().map(plain).collect::<BTreeSet<_>>());
+        [&security.add_capabilities, &security.drop_capabilities].map(|list| list.iter().map(normalize).collect::<BTreeSet<_>>());
     let mut set: BTreeSet<&'static str> = match (add.remove("ALL"), drop.contains("ALL")) {
         (_, true) => BTreeSet::new(),
         (true, false) => ALL.iter().copied().collect(),
@@ -171,8 +188,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets() {
-        let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+    fn applies_added_and_dropped_capabilities() {
+        let split = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         // The default mask is the one every Docker container shows.
         let rows = [
             ("", "", 0xa804_25fb),
@@ -188,8 +205,8 @@ mod tests {
             ("NET_RAW KILL", "ALL NET_RAW", 1 << 5),
         ];
         for (add, drop, expected) in rows {
-            let security = Security { add_capabilities: words(add), drop_capabilities: words(drop), ..Security::default() };
-            assert_eq!(mask(&of(&security)), expected, "+{add} -{drop}");
+            let security = Security { add_capabilities: split(add), drop_capabilities: split(drop), ..Security::default() };
+            assert_eq!(mask(&requested(&security)), expected, "+{add} -{drop}");
         }
     }
 }

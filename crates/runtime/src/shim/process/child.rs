@@ -1,7 +1,7 @@
-//! A shim's child: made into namespaces and a cgroup, where it becomes a program or says why not.
+//! Clones a shim's child into new namespaces and a cgroup.
 //!
-//! In: what the child is to do, in a process with one thread. Out: the child, once its program runs; or its reason.
-//! Never: a child that returns to the code of its parent, or that drops something which its parent owns.
+//! The child either execs or reports an error and exits. It never returns into the parent's code or
+//! runs the parent's destructors.
 
 use std::{
     fs::File,
@@ -19,39 +19,42 @@ use rustix::{
 use super::command::{self, Report};
 use crate::{Error, error::Context as _, linux::process, shim::seccomp::listener::Listener, sys};
 
-/// Exit code of a child that has reported why there is no program.
-const FAILED: i32 = 127;
+/// The exit code of a child that failed before exec.
+const START_FAILURE_EXIT_CODE: i32 = 127;
 
+/// A child that has started successfully.
 pub struct Child {
     pub pid: i32,
-    /// A pidfd of it.
-    pub handle: OwnedFd,
+    pub pidfd: OwnedFd,
     /// Must be served for as long as the child or its descendants run.
     pub listener: Option<Listener>,
 }
 
 impl Child {
-    /// Returns when the child has executed a program. `flags`: its new namespaces. `cgroup`: an open directory of the v2 tree.
+    /// Clones a child and waits until it execs. `flags` selects new namespaces and `cgroup` is an
+    /// open v2 cgroup.
     ///
-    /// `work` runs in the child, and returns only the reason why there is no program. It gets the socket for that reason, which it has to
-    /// leave open; its other end is closed when the parent has ended, and the child has closed its own copy.
+    /// `work` runs in the child and returns only on failure, with the reason. It must keep the
+    /// report socket open. That socket hangs up when the parent exits, provided the child has
+    /// closed its copy of the parent's end.
     ///
     /// The child gets a copy of the caller's memory, as with fork(2), so it may allocate, and the
     /// caller is unaffected if it is killed.
     ///
     /// # Errors
-    /// If the caller has other threads, `flags` has anything but new mount and PID namespaces, the
-    /// clone fails, or `work` returns.
+    ///
+    /// Fails if the caller has other threads, `flags` has anything but new mount and PID
+    /// namespaces, the clone fails, or `work` returns.
     pub fn start(flags: u64, cgroup: Option<BorrowedFd<'_>>, work: impl Fn(BorrowedFd<'_>) -> String) -> Result<Self, Error> {
         let (report, report_end) = Report::pair().context(|| "create the report socket".into())?;
         let report_end = File::from(report_end);
         let in_child = || {
-            let why = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
-            command::report(&report_end, &why.unwrap_or_else(|_| "the shim's child panicked".into()));
-            FAILED
+            let reason = std::panic::catch_unwind(AssertUnwindSafe(|| work(report_end.as_fd())));
+            command::report(&report_end, &reason.unwrap_or_else(|_| "the shim's child panicked".into()));
+            START_FAILURE_EXIT_CODE
         };
-        let (pid, handle) = sys::process::clone(flags, cgroup, &in_child).context(|| "make a process in its namespaces".into())?;
-        let mut child = Child { pid, handle, listener: None };
+        let (pid, pidfd) = sys::process::clone(flags, cgroup, &in_child).context(|| "clone the container process".into())?;
+        let mut child = Child { pid, pidfd, listener: None };
         drop(report_end);
         child.listener = report.wait().inspect_err(|_| child.kill())?;
         Ok(child)
@@ -62,15 +65,20 @@ impl Child {
         self.listener = self.listener.take().and_then(|listener| listener.handle(events, Some(self.pid)));
     }
 
-    /// Ends one that could not be started properly.
+    /// Kills and reaps a child whose start failed.
     pub fn kill(&self) {
-        let _ = process::send_signal(self.handle.as_fd(), libc::SIGKILL);
+        let _ = process::send_signal(self.pidfd.as_fd(), libc::SIGKILL);
         let _ = reap(self.pid);
     }
 }
 
-/// Waits for the end of a child. Out: its exit code as a shell tells it, and the signal that ended it. (nix's `waitpid` takes the status
-/// and then fails when that is a real-time signal.)
+/// Waits for a child. Returns its exit code (128+n for signal n) and the terminating signal.
+///
+/// This avoids nix's `waitpid`, which consumes the status and then fails for real-time signals.
+///
+/// # Errors
+///
+/// Fails if `pid` is not a child of this process.
 pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>)> {
     let pid = Pid::from_raw(pid).ok_or(Errno::CHILD)?;
     let (_, status) = retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()))?.ok_or(Errno::CHILD)?;

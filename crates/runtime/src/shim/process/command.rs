@@ -1,7 +1,6 @@
-//! Finding the program inside the container and reporting why it cannot be executed.
+//! Looks up the executable inside the container and reports start errors to the shim.
 //!
-//! In: the first argument and `PATH`, as seen from inside the container with the user's rights. Out: a path, or a text for people.
-//! Never: allocates file descriptors that survive the exec: end of file on the report socket is what says "it runs".
+//! The report socket is close-on-exec, so EOF means that the exec succeeded.
 
 use std::{
     fs::File,
@@ -20,18 +19,25 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 /// Longest start error kept, in bytes.
 const MAX_REPORT_BYTES: usize = 4096;
 
-/// The shim's end of the socket on which the container's init says why it cannot run.
+/// The shim's end of the socket on which the child reports start errors.
 pub struct Report(UnixStream);
 
 impl Report {
-    /// The shim's end and the one for the container, which closes itself on exec.
+    /// Returns the shim's end and the child's close-on-exec end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket pair cannot be created.
     pub fn pair() -> io::Result<(Report, OwnedFd)> {
         let (read, write) = UnixStream::pair()?;
         Ok((Report(read), write.into()))
     }
 
-    /// Blocks until the program runs or has been refused.
-    /// Returns the listener of its seccomp filter, if it has sent one.
+    /// Blocks until the child execs. Returns its seccomp listener, if it sent one.
+    ///
+    /// # Errors
+    ///
+    /// Returns the child's start error, or fails if the socket cannot be read.
     pub fn wait(self) -> Result<Option<Listener>, Error> {
         let mut text = [0; MAX_REPORT_BYTES];
         let mut listener = None;
@@ -47,50 +53,54 @@ impl Report {
     }
 }
 
-/// Says why the program cannot run, from inside the container.
+/// Sends a start error from the child.
 pub fn report(mut socket: &File, text: &str) {
     let _ = socket.write_all(&text.as_bytes()[..text.len().min(MAX_REPORT_BYTES)]);
 }
 
-/// The file to execute for `program`.
+/// Resolves `program` against the search `path`.
+///
+/// # Errors
+///
+/// Fails if it is empty, missing or not executable.
 pub fn find(program: &str, path: &str) -> Result<PathBuf, String> {
     if program.is_empty() {
         return Err("exec: no command: neither the Pod nor the image names a program".into());
     }
     if program.contains('/') {
-        return check(Path::new(program)).map(|()| PathBuf::from(program)).map_err(|error| {
+        return check_executable(Path::new(program)).map(|()| PathBuf::from(program)).map_err(|error| {
             if error.kind() == io::ErrorKind::NotFound {
                 format!("exec: {program:?}: stat {program}: no such file or directory")
             } else {
-                format!("exec: {program:?}: {}", plain(&error))
+                format!("exec: {program:?}: {}", errno_message(&error))
             }
         });
     }
-    let mut refused = None;
+    let mut denied = None;
     for directory in path.split(':') {
         let candidate = Path::new(if directory.is_empty() { "." } else { directory }).join(program);
-        match check(&candidate) {
+        match check_executable(&candidate) {
             Ok(()) => return Ok(candidate),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => refused = Some(error),
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => denied = Some(error),
             Err(_) => {}
         }
     }
-    Err(match refused {
-        Some(error) => format!("exec: {program:?}: {}", plain(&error)),
+    Err(match denied {
+        Some(error) => format!("exec: {program:?}: {}", errno_message(&error)),
         None => format!("exec: {program:?}: executable file not found in $PATH"),
     })
 }
 
-/// Is it a file that this process may execute?
-fn check(path: &Path) -> io::Result<()> {
+/// Checks that `path` is a file that this process may execute.
+fn check_executable(path: &Path) -> io::Result<()> {
     if path.metadata()?.is_dir() {
         return Err(io::Error::from_raw_os_error(libc::EACCES));
     }
     Ok(nix::unistd::faccessat(None, path, nix::unistd::AccessFlags::X_OK, nix::fcntl::AtFlags::AT_EACCESS)?)
 }
 
-/// The system's text in lower case and without Rust's error number.
-pub fn plain(error: &io::Error) -> String {
+/// Formats an OS error in lower case, without the `(os error N)` suffix.
+pub fn errno_message(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or(&text).to_lowercase()
 }
@@ -103,17 +113,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_found_or_refused_with_a_reason() {
+    fn finds_executables_or_reports_why_not() {
         let directory = tempfile::tempdir().unwrap();
-        let at = |name: &str| directory.path().join(name);
-        fs::create_dir_all(at("bin/dir")).unwrap();
+        let join = |name: &str| directory.path().join(name);
+        fs::create_dir_all(join("bin/dir")).unwrap();
         for (name, mode) in [("bin/yes", 0o755), ("bin/no", 0o644)] {
-            fs::write(at(name), "").unwrap();
-            fs::set_permissions(at(name), fs::Permissions::from_mode(mode)).unwrap();
+            fs::write(join(name), "").unwrap();
+            fs::set_permissions(join(name), fs::Permissions::from_mode(mode)).unwrap();
         }
-        let path = format!("/nowhere:{}", at("bin").display());
-        let yes = at("bin/yes").display().to_string();
-        let missing = at("x/y").display().to_string();
+        let path = format!("/nowhere:{}", join("bin").display());
+        let yes = join("bin/yes").display().to_string();
+        let missing = join("x/y").display().to_string();
         let rows = [
             ("yes", Ok(yes.clone())),
             (yes.as_str(), Ok(yes.clone())),

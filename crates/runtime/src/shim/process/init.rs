@@ -1,7 +1,7 @@
-//! The container's first process, from its creation to the program.
+//! The container's init process between clone and exec.
 //!
-//! In: everything prepared by the shim. Out: the program, in its namespaces, cgroups and root; or a text on the report socket.
-//! Never: runs on without its shim, which is what records how it ends; returns to the caller's code.
+//! It joins the namespaces and cgroups, enters the rootfs and execs. It dies with its shim, which
+//! is responsible for recording its exit.
 
 use std::{
     fs::{self, File},
@@ -24,25 +24,29 @@ use crate::{
         state::records::Intent,
     },
     shim::{
-        rootfs::Root,
-        stdio::{Far, Installed},
+        rootfs::Rootfs,
+        stdio::{ChildStdio, InstalledStdio},
     },
 };
 
-/// What the first process is made of.
+/// The inputs that the shim prepares for the init process.
 pub struct Init<'a> {
     pub intent: &'a Intent,
     pub layout: &'a Layout,
-    pub root: Root,
+    pub root: Rootfs,
     pub program: Program,
-    /// To be joined.
+    /// The namespaces to join.
     pub namespaces: Vec<OwnedFd>,
-    pub streams: Far,
+    pub streams: ChildStdio,
     /// `records::USER`, open for writing.
     pub user_record: File,
 }
 
-/// The namespaces that the Pod's containers share.
+/// Opens the namespaces that the Pod's containers share.
+///
+/// # Errors
+///
+/// Fails if a pin cannot be opened.
 pub fn open_namespaces(intent: &Intent) -> Result<Vec<OwnedFd>, Error> {
     let open = |(_, path): &(String, std::path::PathBuf)| {
         File::open(path).map(OwnedFd::from).context(|| format!("open namespace {}", path.display()))
@@ -50,31 +54,36 @@ pub fn open_namespaces(intent: &Intent) -> Result<Vec<OwnedFd>, Error> {
     intent.namespaces.iter().map(open).collect()
 }
 
-/// The namespaces that the first process is made into. Joins the Pod's process namespace for children to come.
-pub fn clone_flags(intent: &Intent, root: &Root) -> Result<u64, Error> {
-    let new = root.clone_flags();
+/// Returns the clone flags for the init process. If it shares a PID namespace, also joins that for
+/// future children.
+///
+/// # Errors
+///
+/// Fails if the namespace's owner has exited or `setns` fails.
+pub fn clone_flags(intent: &Intent, root: &Rootfs) -> Result<u64, Error> {
+    let flags = root.clone_flags();
     if intent.sandbox.spec.host_pid {
-        return Ok(new);
+        return Ok(flags);
     }
     if !intent.shares_processes() {
-        return Ok(new | libc::CLONE_NEWPID as u64);
+        return Ok(flags | libc::CLONE_NEWPID as u64);
     }
-    let gone = || {
-        Error::Failed(match &intent.spec.sees_processes_of {
-            Some(other) if !intent.sandbox.spec.share_processes => format!("container {other} has ended, whose processes were to be seen"),
-            _ => "the process that holds the Pod's process namespace has ended: the Pod must be created again".into(),
+    let exited_error = || {
+        Error::Failed(match &intent.spec.target_container {
+            Some(other) if !intent.sandbox.spec.share_processes => format!("target container {other} has exited"),
+            _ => "the Pod's pause process has exited: the Pod must be created again".into(),
         })
     };
-    let holder = intent.processes.as_ref().ok_or_else(gone)?.open().context(|| "open the Pod's process namespace".into())?;
-    setns(holder.ok_or_else(gone)?, CloneFlags::CLONE_NEWPID).context(|| "join the Pod's process namespace".into())?;
-    Ok(new)
+    let holder = intent.processes.as_ref().ok_or_else(exited_error)?.open().context(|| "open the Pod's PID namespace".into())?;
+    setns(holder.ok_or_else(exited_error)?, CloneFlags::CLONE_NEWPID).context(|| "join the Pod's PID namespace".into())?;
+    Ok(flags)
 }
 
 impl Init<'_> {
-    /// In the new process: see `Child::start`.
-    pub fn become_program(&self, report: BorrowedFd<'_>) -> String {
+    /// Runs in the child and returns only on failure. See `Child::start`.
+    pub fn run(&self, report: BorrowedFd<'_>) -> String {
         let Init { intent, layout, root, program, namespaces, streams, user_record } = self;
-        let enter = || -> Result<(Installed, Option<User>), Error> {
+        let enter = || -> Result<(InstalledStdio, Option<User>), Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
             set_oom_score(intent.spec.resources.oom_score_adj)?;
@@ -82,8 +91,8 @@ impl Init<'_> {
             for namespace in namespaces {
                 setns(namespace, CloneFlags::empty()).context(|| "join the Pod's namespaces".into())?;
             }
-            // After the cgroups were entered: they are the root that this namespace shows.
-            unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "make a cgroup namespace".into())?;
+            // Unshare after joining the cgroups, which become the namespace's root.
+            unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".into())?;
             let user = root.enter(intent, || program.resolve_user().ok())?;
             if let Some(user) = &user {
                 let step = || "record the container's user".into();
@@ -96,22 +105,31 @@ impl Init<'_> {
     }
 }
 
-/// Without its shim nobody would record how it ends: it ends then, also while no agent is there to see to it.
-pub fn stay_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
-    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| format!("tie the container to its shim: {error}"))?;
-    // A shim that had ended before has closed its end of the socket.
+/// Makes the kernel kill this process when its shim dies, since its exit could no longer be
+/// recorded.
+///
+/// # Errors
+///
+/// Fails if `prctl` fails or the shim has already exited.
+pub fn die_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL).map_err(|error| format!("set the parent death signal: {error}"))?;
+    // If the shim died before the `prctl`, the socket is hung up.
     let mut fds = [PollFd::new(report, PollFlags::empty())];
     match poll(&mut fds, PollTimeout::ZERO) {
         Ok(0) => Ok(()),
-        _ => Err("the shim has ended".into()),
+        _ => Err("the shim has exited".into()),
     }
 }
 
-/// Containers do not inherit the protection of shims.
+/// Sets `oom_score_adj`, by default to 0, so that containers do not inherit the shim's protection.
+///
+/// # Errors
+///
+/// Fails if the write fails for a reason other than permissions.
 pub fn set_oom_score(score: Option<i32>) -> Result<(), Error> {
     let score = score.unwrap_or(0).to_string();
     match fs::write("/proc/self/oom_score_adj", &score) {
-        // Lowering needs CAP_SYS_RESOURCE. The score is a hint for a case that limits should prevent: run without.
+        // Lowering the score needs `CAP_SYS_RESOURCE`. It is only a hint, so continue without it.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
         result => result.context(|| format!("set oom_score_adj to {score}")),
     }

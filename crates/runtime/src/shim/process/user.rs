@@ -1,8 +1,7 @@
-//! Who a container runs as.
+//! Resolves `user[:group]` against the image's `/etc/passwd` and `/etc/group`.
 //!
-//! In: `user[:group]` and the image's own `/etc/passwd` and `/etc/group`. Out: numbers, the home directory, supplementary groups.
-//! Never: looks at the host's user database; takes a number for a name: an image, or whoever mounts a file over `/etc/passwd`, could call
-//! root by the number that a Pod must run as.
+//! A numeric ID is never matched as a name. Otherwise an image or volume could name root after the
+//! UID that a Pod must run as.
 
 use std::path::Path;
 
@@ -13,7 +12,7 @@ use crate::{Error, shim::rootfs::safe_path};
 /// Largest user database that is read, in bytes.
 const MAX_DATABASE_BYTES: u64 = 1 << 20;
 
-/// The highest user or group that a number can mean, as runc has it.
+/// The highest numeric UID or GID, as in runc.
 const MAX_ID: i64 = i32::MAX as i64;
 
 /// The resolved user.
@@ -25,69 +24,74 @@ pub struct User {
     pub home: String,
 }
 
-/// Resolves inside the root filesystem. `merges`: the groups that the image lists the user in count, too.
-pub fn resolve(root: &Path, user: &str, supplemental: &[u32], merges: bool) -> Result<User, Error> {
+/// Resolves a user inside `root`. With `merge_groups`, the user's group memberships in the image
+/// are included.
+///
+/// # Errors
+///
+/// Fails if the files are unreadable, a name is unknown or an ID is out of range.
+pub fn resolve(root: &Path, user: &str, supplemental: &[u32], merge_groups: bool) -> Result<User, Error> {
     let read = |path: &str| {
         safe_path::read_text(root, path, MAX_DATABASE_BYTES)
             .map(Option::unwrap_or_default)
             .map_err(|error| Error::Failed(format!("read {path} of the image: {error}")))
     };
-    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merges).map_err(Error::Failed)
+    resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merge_groups).map_err(Error::Failed)
 }
 
-struct Entry<'a> {
+struct PasswdEntry<'a> {
     name: &'a str,
     uid: u32,
     gid: u32,
     home: &'a str,
 }
 
-fn entries(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
+fn entries(passwd: &str) -> impl Iterator<Item = PasswdEntry<'_>> {
     passwd.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
-        Some(Entry { name: fields.first()?, uid: id(fields.get(2)?)?, gid: id(fields.get(3)?)?, home: fields.get(5).unwrap_or(&"") })
+        Some(PasswdEntry { name: fields.first()?, uid: parse_id_field(fields.get(2)?)?, gid: parse_id_field(fields.get(3)?)?, home: fields.get(5).unwrap_or(&"") })
     })
 }
 
-/// As the image's files have it. The last number means "as it was" to the kernel, which is root.
-fn id(field: &str) -> Option<u32> {
+/// Rejects `u32::MAX`, which `setresuid` treats as "unchanged" and would leave the process as root.
+fn parse_id_field(field: &str) -> Option<u32> {
     field.parse().ok().filter(|id| *id != u32::MAX)
 }
 
-/// `None`: a name.
-fn number(given: &str) -> Result<Option<u32>, String> {
-    match given.parse::<i64>() {
+/// Returns `None` if `value` is a name.
+fn parse_numeric_id(value: &str) -> Result<Option<u32>, String> {
+    match value.parse::<i64>() {
         Err(_) => Ok(None),
         Ok(id) if (0..=MAX_ID).contains(&id) => Ok(Some(id as u32)),
-        Ok(_) => Err(format!("there is no user or group {given}: their numbers are 0 to {MAX_ID}")),
+        Ok(_) => Err(format!("user or group ID {value} is not in the range 0 to {MAX_ID}")),
     }
 }
 
-fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merges: bool) -> Result<User, String> {
-    let (user, wanted_group) = match user.split_once(':') {
+fn resolve_in(passwd: &str, group: &str, user: &str, supplemental: &[u32], merge_groups: bool) -> Result<User, String> {
+    let (user, requested_group) = match user.split_once(':') {
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (user, None),
     };
     let user = if user.is_empty() { "0" } else { user };
-    let number_of_user = number(user)?;
-    let entry = entries(passwd).find(|entry| number_of_user.map_or(entry.name == user, |uid| entry.uid == uid));
-    let uid = number_of_user
+    let numeric_uid = parse_numeric_id(user)?;
+    let entry = entries(passwd).find(|entry| numeric_uid.map_or(entry.name == user, |uid| entry.uid == uid));
+    let uid = numeric_uid
         .or(entry.as_ref().map(|entry| entry.uid))
         .ok_or_else(|| format!("unable to find user {user}: no matching entries in passwd file"))?;
     let named_gid = |name: &str| {
         group.lines().find_map(|line| {
             let mut fields = line.split(':');
-            (fields.next() == Some(name)).then(|| id(fields.nth(1)?))?
+            (fields.next() == Some(name)).then(|| parse_id_field(fields.nth(1)?))?
         })
     };
-    let gid = match wanted_group {
-        Some(name) => number(name)?
+    let gid = match requested_group {
+        Some(name) => parse_numeric_id(name)?
             .or_else(|| named_gid(name))
             .ok_or_else(|| format!("unable to find group {name}: no matching entries in group file"))?,
         None => entry.as_ref().map_or(0, |entry| entry.gid),
     };
-    // Membership from the image counts also where a group was chosen.
-    let mut groups: Vec<u32> = entry.as_ref().filter(|_| merges).map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
+    // The image's memberships apply even if a primary group was specified.
+    let mut groups: Vec<u32> = entry.as_ref().filter(|_| merge_groups).map(|entry| memberships(group, entry.name).collect()).unwrap_or_default();
     groups.extend(supplemental);
     if !groups.contains(&gid) {
         // Explicit, so that the shim's own groups are never inherited.
@@ -103,7 +107,7 @@ fn memberships<'a>(group: &'a str, user: &'a str) -> impl Iterator<Item = u32> +
     group.lines().filter_map(move |line| {
         let fields: Vec<&str> = line.split(':').collect();
         let member = fields.get(3)?.split(',').any(|member| member == user);
-        if member { id(fields.get(2)?) } else { None }
+        if member { parse_id_field(fields.get(2)?) } else { None }
     })
 }
 
@@ -125,14 +129,14 @@ mod tests {
             ("app:wheel", &[], Ok((1000, 10, &[10, 29], "/home/app"))),
             ("4242", &[], Ok((4242, 0, &[0], "/"))),
             ("4242:4343", &[7], Ok((4242, 4343, &[7, 4343], "/"))),
-            // Numbers, whatever the files call by them.
+            // Numeric IDs ignore entries with numeric names.
             ("12", &[], Ok((12, 0, &[0], "/"))),
             ("77", &[], Ok((77, 78, &[78], "/twelve"))),
             ("app:7", &[], Ok((1000, 7, &[7, 10, 29], "/home/app"))),
             ("+0", &[], Ok((0, 0, &[0, 10], "/root"))),
-            ("4294967295", &[], Err("there is no user or group 4294967295: their numbers are 0 to 2147483647")),
-            ("app:2147483648", &[], Err("there is no user or group 2147483648: their numbers are 0 to 2147483647")),
-            ("-1", &[], Err("there is no user or group -1: their numbers are 0 to 2147483647")),
+            ("4294967295", &[], Err("user or group ID 4294967295 is not in the range 0 to 2147483647")),
+            ("app:2147483648", &[], Err("user or group ID 2147483648 is not in the range 0 to 2147483647")),
+            ("-1", &[], Err("user or group ID -1 is not in the range 0 to 2147483647")),
             ("ghost", &[], Err("unable to find user ghost: no matching entries in passwd file")),
             ("nobody", &[], Err("unable to find user nobody: no matching entries in passwd file")),
             ("app:none", &[], Err("unable to find group none: no matching entries in group file")),

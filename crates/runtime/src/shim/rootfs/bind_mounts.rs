@@ -1,7 +1,6 @@
-//! What a container sees of the machine: its volumes and its own cgroup, as copies of mounts that are attached nowhere yet.
+//! Prepares a container's volumes and cgroups as detached mounts, in the host's mount namespace.
 //!
-//! In: the intent, the cgroup layout; the shim's mount namespace is the machine's. Out: descriptors with their flags set, and their places.
-//! Never: gives more of a mount than was asked for (read-only and the like are set before it can be reached).
+//! Volume attributes such as read-only are set before the mount is attached.
 
 use std::{
     os::fd::{AsFd, OwnedFd},
@@ -13,49 +12,54 @@ use crate::{
     Error, Mount, Propagation,
     error::Context as _,
     linux::{
-        cgroup::{Layout, V1_CONTROLLERS, V1_SEEN},
+        cgroup::{Layout, V1_CONTROLLERS, V1_VISIBLE},
         sandbox::shared_etc,
         state::records::{EtcFile, Intent},
     },
-    sys::mount::{self, Mounted},
+    sys::mount::{self, MountRef},
 };
 
-/// A tree and where it goes.
-pub struct Tree {
+/// A detached mount and its target in the container.
+pub struct BindMount {
     pub tree: OwnedFd,
     pub target: String,
     pub directory: bool,
 }
 
-/// The Pod's volumes, shorter targets first: a volume inside a volume must not be covered by the outer one.
-pub fn volumes(mounts: &[Mount]) -> Result<Vec<Tree>, Error> {
+/// Opens the volumes, shallowest target first so that nested ones are not hidden.
+///
+/// # Errors
+///
+/// Fails if a source cannot be cloned or a target is inside `/proc`.
+pub fn volumes(mounts: &[Mount]) -> Result<Vec<BindMount>, Error> {
     let mut sorted: Vec<&Mount> = mounts.iter().collect();
     sorted.sort_by_key(|mount| Path::new(&mount.target).components().count());
-    sorted.into_iter().map(volume).collect()
+    sorted.into_iter().map(open_volume).collect()
 }
 
-fn volume(mount: &Mount) -> Result<Tree, Error> {
+fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
     let step = || format!("mount {} at {}", mount.source.display(), mount.target);
-    refuse_proc(&mount.target)?;
+    check_proc_mount(&mount.target)?;
     let (tree, metadata) = match &mount.sub_path {
         None => (mount::open_tree(None, &mount.source, true).context(step)?, std::fs::metadata(&mount.source).context(step)?),
         Some(path) => {
-            let place = sub_path::open(&mount.source, path).context(|| format!("mount subPath {path:?} at {}", mount.target))?;
-            let tree = mount::open_tree(Some(place.as_fd()), Path::new(""), true).context(step)?;
-            (tree, std::fs::File::from(place).metadata().context(step)?)
+            let source = sub_path::open(&mount.source, path).context(|| format!("mount subPath {path:?} at {}", mount.target))?;
+            let tree = mount::open_tree(Some(source.as_fd()), Path::new(""), true).context(step)?;
+            (tree, std::fs::File::from(source).metadata().context(step)?)
         }
     };
     let propagation = match mount.propagation {
         Propagation::Private => libc::MS_PRIVATE,
         Propagation::HostToContainer => libc::MS_SLAVE,
-        // The copy of a shared mount is its peer, which is what is wanted; `linux::propagation` has seen that it is one.
+        // A clone of a shared mount is already its peer. The agent's `propagation::check` verified
+        // that it is shared.
         Propagation::Bidirectional => 0,
     };
     let mut attributes = 0;
-    for (asked, attribute) in
+    for (enabled, attribute) in
         [(mount.no_suid, libc::MOUNT_ATTR_NOSUID), (mount.no_dev, libc::MOUNT_ATTR_NODEV), (mount.no_exec, libc::MOUNT_ATTR_NOEXEC)]
     {
-        if asked {
+        if enabled {
             attributes |= attribute;
         }
     }
@@ -63,17 +67,21 @@ fn volume(mount: &Mount) -> Result<Tree, Error> {
         attributes |= libc::MOUNT_ATTR_RDONLY;
     }
     if propagation != 0 || attributes != 0 {
-        mount::set_attributes(Mounted::Tree(tree.as_fd()), attributes, propagation, true).context(step)?;
+        mount::set_attributes(MountRef::Tree(tree.as_fd()), attributes, propagation, true).context(step)?;
     }
     if mount.read_only {
-        mount::set_attributes(Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
+        mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
     }
-    Ok(Tree { tree, target: mount.target.clone(), directory: metadata.is_dir() })
+    Ok(BindMount { tree, target: mount.target.clone(), directory: metadata.is_dir() })
 }
 
 /// Opens the `/etc` files that the Pod shares. Also returns those of which the container needs a
 /// private copy.
-pub fn etc_files(intent: &Intent) -> Result<(Vec<Tree>, Vec<&EtcFile>), Error> {
+///
+/// # Errors
+///
+/// Fails if a shared file cannot be mounted.
+pub fn etc_files(intent: &Intent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
     let (mut shared, mut private) = (Vec::new(), Vec::new());
     for file in intent.etc() {
         let Some(path) = intent.shared_etc.as_ref().map(|directory| shared_etc::path(directory, file)).filter(|path| path.exists()) else {
@@ -87,36 +95,44 @@ pub fn etc_files(intent: &Intent) -> Result<(Vec<Tree>, Vec<&EtcFile>), Error> {
             let _ = shared_etc::restore(&path, &file.content);
         } else if intent.spec.security.read_only_root {
             // As with containerd, such a container cannot redirect the DNS queries of the others.
-            mount::set_attributes(Mounted::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
+            mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false).context(step)?;
         }
-        shared.push(Tree { tree, target: file.target.clone(), directory: false });
+        shared.push(BindMount { tree, target: file.target.clone(), directory: false });
     }
     Ok((shared, private))
 }
 
-/// Files that container tools put over their namesakes to show a container its own limits; nothing else may cover parts of `/proc`, or what
-/// is hidden there could be uncovered.
+/// The `/proc` files that tools such as lxcfs mount over to show container limits. Any other mount
+/// in `/proc` could defeat masking.
 const PROC_FILES: &[&str] = &["cpuinfo", "diskstats", "meminfo", "stat", "swaps", "uptime", "loadavg", "slabinfo", "net/dev"];
 
-/// Refuses what lies inside `/proc` by its name; `root` looks where links lead.
-pub fn refuse_proc(target: &str) -> Result<(), Error> {
-    let plain: PathBuf = Path::new(target).components().collect();
-    match plain.strip_prefix("/proc") {
-        Ok(below) if !PROC_FILES.iter().any(|file| below == Path::new(file)) => {
+/// Checks a target lexically. `attach_at` repeats the check after resolving symlinks.
+///
+/// # Errors
+///
+/// Fails if the target is inside `/proc` and not in `PROC_FILES`.
+pub fn check_proc_mount(target: &str) -> Result<(), Error> {
+    let normalized: PathBuf = Path::new(target).components().collect();
+    match normalized.strip_prefix("/proc") {
+        Ok(relative) if !PROC_FILES.iter().any(|file| relative == Path::new(file)) => {
             Err(Error::Failed(format!("{target:?} cannot be a mount point: it is inside /proc")))
         }
         _ => Ok(()),
     }
 }
 
-/// The container's cgroup: name below `/sys/fs/cgroup` (empty with v2) and tree.
-pub fn cgroups(intent: &Intent, layout: &Layout) -> Result<Vec<Tree>, Error> {
+/// Opens the container's cgroups. Targets are relative to `/sys/fs/cgroup`, and empty on v2.
+///
+/// # Errors
+///
+/// Fails if a cgroup directory cannot be cloned.
+pub fn cgroups(intent: &Intent, layout: &Layout) -> Result<Vec<BindMount>, Error> {
     let open = |directory: PathBuf, target: String| {
-        let tree = mount::private_tree(&directory).context(|| format!("show the cgroup {}", directory.display()))?;
-        Ok(Tree { tree, target, directory: true })
+        let tree = mount::private_tree(&directory).context(|| format!("mount cgroup {}", directory.display()))?;
+        Ok(BindMount { tree, target, directory: true })
     };
     // Nested container engines do not start without `devices`, `freezer` and `blkio`.
-    let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_SEEN };
+    let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_VISIBLE };
     match layout {
         Layout::Absent => Ok(Vec::new()),
         Layout::V2 { root } => Ok(vec![open(root.join(intent.cgroup.trim_start_matches('/')), String::new())?]),
@@ -134,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_covers_what_is_hidden_in_proc() {
+    fn rejects_mounts_inside_proc() {
         let rows = [
             ("/data", true),
             ("/processes", true),
@@ -145,8 +161,8 @@ mod tests {
             ("/proc/meminfo", true),
             ("/data/proc/sys", true),
         ];
-        for (target, fine) in rows {
-            assert_eq!(refuse_proc(target).is_ok(), fine, "{target}");
+        for (target, allowed) in rows {
+            assert_eq!(check_proc_mount(target).is_ok(), allowed, "{target}");
         }
     }
 }

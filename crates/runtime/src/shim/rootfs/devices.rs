@@ -1,7 +1,5 @@
-//! `/dev` of a container: a filesystem of its own with the usual nodes, or all of the machine's for a privileged one.
-//!
-//! In: nothing, or what the machine's `/dev` holds. Out: nodes and links below a directory.
-//! Never: a node that the container's device rules would not let it open.
+//! Populates a container's `/dev` with the default device nodes, plus all host devices if it is
+//! privileged.
 
 use std::{
     fs, io,
@@ -16,10 +14,9 @@ use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 
 use crate::{linux::rootless, sys::mount};
 
-/// Where nodes are, on the machine and in a container.
 const DEV: &str = "/dev";
-/// Everyone's: name, major, minor.
-const NODES: &[(&str, u64, u64)] = &[("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
+/// Name, major and minor of the nodes that every container gets.
+const DEFAULT_NODES: &[(&str, u64, u64)] = &[("null", 1, 3), ("zero", 1, 5), ("full", 1, 7), ("random", 1, 8), ("urandom", 1, 9), ("tty", 5, 0)];
 const LINKS: &[(&str, &str)] = &[
     ("/proc/self/fd", "fd"),
     ("/proc/self/fd/0", "stdin"),
@@ -27,13 +24,13 @@ const LINKS: &[(&str, &str)] = &[
     ("/proc/self/fd/2", "stderr"),
     ("pts/ptmx", "ptmx"),
 ];
-/// Below the machine's `/dev`: filesystems of their own, which a container gets its own of.
-const OWN: &[&str] = &["pts", "shm", "mqueue", "fd", "console", "ptmx", "tty", ".udev", "stdin", "stdout", "stderr"];
-/// How deep the machine's `/dev` is looked into.
+/// Entries of the host's `/dev` that are not copied, because the container has its own.
+const SKIPPED: &[&str] = &["pts", "shm", "mqueue", "fd", "console", "ptmx", "tty", ".udev", "stdin", "stdout", "stderr"];
+/// Maximum depth when scanning the host's `/dev`.
 const MAX_DEPTH: usize = 6;
 
-/// One node of the machine.
-pub struct Node {
+/// A host device node.
+pub struct DeviceNode {
     path: PathBuf,
     kind: SFlag,
     mode: u32,
@@ -42,77 +39,86 @@ pub struct Node {
     gid: u32,
 }
 
-/// What a container gets, found while the machine's `/dev` can still be reached.
+/// A container's devices, collected before `pivot_root`.
 pub enum Devices {
-    /// The usual nodes and these of the machine are made anew.
-    New(Vec<Node>),
-    /// Only root can make nodes; without it the machine's own are mounted. Relative to `/dev`.
-    Borrowed(Vec<(PathBuf, OwnedFd)>),
+    /// Create the default nodes and these host nodes.
+    Mknod(Vec<DeviceNode>),
+    /// Bind-mount host nodes, since `mknod` is unavailable in rootless mode. Paths are relative to
+    /// `/dev`.
+    Bind(Vec<(PathBuf, OwnedFd)>),
 }
 
 impl Devices {
-    /// `privileged`: all that the machine has.
+    /// Collects the default devices, or all host devices if `privileged`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a default node cannot be opened in rootless mode.
     pub fn find(privileged: bool) -> io::Result<Self> {
-        let of_machine = if privileged { of_machine() } else { Vec::new() };
-        if !rootless::is_inside() {
-            return Ok(Devices::New(of_machine));
+        let host_nodes = if privileged { list_host_nodes() } else { Vec::new() };
+        if !rootless::is_active() {
+            return Ok(Devices::Mknod(host_nodes));
         }
-        let mut borrowed = Vec::new();
-        for (name, _, _) in NODES {
-            borrowed.push((PathBuf::from(name), mount::open_tree(None, &Path::new(DEV).join(name), false)?));
+        let mut mounts = Vec::new();
+        for (name, _, _) in DEFAULT_NODES {
+            mounts.push((PathBuf::from(name), mount::open_tree(None, &Path::new(DEV).join(name), false)?));
         }
-        for Node { path, .. } in of_machine.into_iter().filter(|node| !NODES.iter().any(|(usual, _, _)| node.path == Path::new(usual))) {
-            // One that has just gone.
+        for DeviceNode { path, .. } in host_nodes.into_iter().filter(|node| !DEFAULT_NODES.iter().any(|(name, _, _)| node.path == Path::new(name))) {
+            // Skip devices that disappeared.
             if let Ok(tree) = mount::open_tree(None, &Path::new(DEV).join(&path), false) {
-                borrowed.push((path, tree));
+                mounts.push((path, tree));
             }
         }
-        Ok(Devices::Borrowed(borrowed))
+        Ok(Devices::Bind(mounts))
     }
 
-    /// Fills `/dev`, now the container's. Everyone may open the nodes: the umask must not take that away.
-    pub fn make(&self) -> io::Result<()> {
+    /// Populates the container's `/dev`, clearing the umask so that node modes are exact.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node, mount or symlink cannot be created.
+    pub fn populate(&self) -> io::Result<()> {
         let umask = nix::sys::stat::umask(Mode::empty());
-        let made = match self {
-            Devices::New(of_machine) => make_usual().and_then(|()| make_all(of_machine)),
-            Devices::Borrowed(borrowed) => borrowed.iter().try_for_each(|(path, tree)| mount_node(path, tree)),
+        let result = match self {
+            Devices::Mknod(host_nodes) => create_default_nodes().and_then(|()| create_nodes(host_nodes)),
+            Devices::Bind(mounts) => mounts.iter().try_for_each(|(path, tree)| mount_node(path, tree)),
         };
-        let made = made.and_then(|()| LINKS.iter().try_for_each(|(target, name)| symlink(target, Path::new(DEV).join(name))));
+        let result = result.and_then(|()| LINKS.iter().try_for_each(|(target, name)| symlink(target, Path::new(DEV).join(name))));
         nix::sys::stat::umask(umask);
-        made
+        result
     }
 }
 
 fn mount_node(path: &Path, tree: &OwnedFd) -> io::Result<()> {
-    let place = Path::new(DEV).join(path);
-    if let Some(parent) = place.parent() {
+    let target = Path::new(DEV).join(path);
+    if let Some(parent) = target.parent() {
         fs::DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
     }
-    fs::File::create(&place)?;
-    mount::attach(tree.as_fd(), &place)
+    fs::File::create(&target)?;
+    mount::attach(tree.as_fd(), &target)
 }
 
-fn make_usual() -> io::Result<()> {
-    NODES.iter().try_for_each(|(name, major, minor)| {
+fn create_default_nodes() -> io::Result<()> {
+    DEFAULT_NODES.iter().try_for_each(|(name, major, minor)| {
         let path = Path::new(DEV).join(name);
         mknod(&path, SFlag::S_IFCHR, Mode::from_bits_truncate(0o666), makedev(*major, *minor)).map_err(io::Error::from)
     })
 }
 
-/// All nodes of the machine, relative to `/dev`.
-fn of_machine() -> Vec<Node> {
+/// Lists the host's device nodes, relative to `/dev`.
+fn list_host_nodes() -> Vec<DeviceNode> {
     let mut nodes = Vec::new();
     collect(Path::new(DEV), Path::new(""), 0, &mut nodes);
     nodes
 }
 
-fn collect(root: &Path, below: &Path, depth: usize, nodes: &mut Vec<Node>) {
-    let Ok(entries) = fs::read_dir(root.join(below)) else { return };
+fn collect(root: &Path, relative: &Path, depth: usize, nodes: &mut Vec<DeviceNode>) {
+    let Ok(entries) = fs::read_dir(root.join(relative)) else { return };
     for entry in entries.flatten() {
-        let path = below.join(entry.file_name());
+        let path = relative.join(entry.file_name());
         let Ok(metadata) = entry.path().symlink_metadata() else { continue };
         let kind = metadata.file_type();
-        if depth == 0 && OWN.iter().any(|own| path == Path::new(own)) {
+        if depth == 0 && SKIPPED.iter().any(|name| path == Path::new(name)) {
             continue;
         }
         if kind.is_dir() && depth < MAX_DEPTH {
@@ -120,13 +126,13 @@ fn collect(root: &Path, below: &Path, depth: usize, nodes: &mut Vec<Node>) {
         } else if kind.is_char_device() || kind.is_block_device() {
             let flag = if kind.is_char_device() { SFlag::S_IFCHR } else { SFlag::S_IFBLK };
             let mode = metadata.mode() & 0o7777;
-            nodes.push(Node { path, kind: flag, mode, device: metadata.rdev(), uid: metadata.uid(), gid: metadata.gid() });
+            nodes.push(DeviceNode { path, kind: flag, mode, device: metadata.rdev(), uid: metadata.uid(), gid: metadata.gid() });
         }
     }
 }
 
-/// Makes the machine's nodes in `/dev`; what is there already stays.
-fn make_all(nodes: &[Node]) -> io::Result<()> {
+/// Creates the nodes in `/dev`, skipping existing ones.
+fn create_nodes(nodes: &[DeviceNode]) -> io::Result<()> {
     for node in nodes {
         let path = Path::new(DEV).join(&node.path);
         if let Some(parent) = path.parent() {
@@ -147,8 +153,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machine_has_nodes_but_its_terminals_stay_its_own() {
-        let nodes = of_machine();
+    fn lists_host_nodes_except_terminals() {
+        let nodes = list_host_nodes();
         assert!(nodes.iter().any(|node| node.path == Path::new("null") && node.mode == 0o666));
         assert!(!nodes.iter().any(|node| node.path.starts_with("pts") || node.path == Path::new("ptmx")));
     }

@@ -1,9 +1,8 @@
-//! A mount namespace with nothing in it, of which those of containers begin as copies (ADR 0035).
+//! An empty mount namespace that serves as the template for containers (ADR 0035).
 //!
-//! In: the spawner, once. Out: a descriptor that its shims inherit; a process that has a copy for itself. Never: a mount in the original;
-//! a spawner that leaves the machine's namespace: a child of it does.
-//!
-//! The machine's has four mounts for each Pod that runs. A copy of it would be made, and taken apart again, under a lock that all need.
+//! The host's namespace has four mounts per running Pod, and copying and destroying them holds a
+//! global lock. A child of the spawner creates the template once. Shims inherit its fd, and
+//! containers mount only in their own copies.
 
 use std::{
     fs::{self, File},
@@ -25,29 +24,35 @@ use nix::{
 
 use crate::sys::{
     self,
-    mount::{self, Mounted},
+    mount::{self, MountRef},
 };
 
-/// The only directory there.
+/// The only directory in the template.
 pub const MOUNT_POINT: &str = "/mount";
 
-/// What the child that makes it reports instead of an error.
+/// The child's report on success.
 const DONE: &str = "done";
 
 static PREPARED: OnceLock<EmptyNamespace> = OnceLock::new();
 
+/// A handle to the template namespace.
 pub struct EmptyNamespace(File);
 
 impl EmptyNamespace {
-    /// For this process, which has one thread and does not wait for its children, and for all that are forked from it.
+    /// Creates the template for this process and its future children. The process must be
+    /// single-threaded and ignore SIGCHLD.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the namespace cannot be created, for example in a chroot.
     pub fn prepare() -> io::Result<()> {
         let (parent, mut child) = UnixStream::pair()?;
         let ForkResult::Parent { child: pid } = sys::process::fork()? else {
             drop(parent);
-            let report = make().map_or_else(|error| error.to_string(), |()| DONE.to_owned());
+            let report = create_template().map_or_else(|error| error.to_string(), |()| DONE.to_owned());
             let _ = child.write_all(report.as_bytes());
             let _ = child.shutdown(Shutdown::Write);
-            // It has to live until the parent has opened its namespace.
+            // Stay alive until the parent has opened the namespace.
             let _ = child.read(&mut [0]);
             sys::process::exit(0)
         };
@@ -59,37 +64,46 @@ impl EmptyNamespace {
         File::open(format!("/proc/{pid}/ns/mnt")).map(|namespace| drop(PREPARED.set(EmptyNamespace(namespace))))
     }
 
-    /// None: containers begin with a copy of the machine's.
-    pub fn prepared() -> Option<&'static Self> {
+    /// Returns the template. Without one, containers copy the host's namespace.
+    pub fn get() -> Option<&'static Self> {
         PREPARED.get()
     }
 
-    /// Gives the calling process a copy of its own. No path of the machine leads anywhere afterwards.
+    /// Moves the calling process into a copy of the template, where host paths no longer resolve.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `setns` or `unshare` fails.
     pub fn enter_copy(&self) -> nix::Result<()> {
         setns(&self.0, CloneFlags::CLONE_NEWNS)?;
         unshare(CloneFlags::CLONE_NEWNS)
     }
 }
 
-/// Makes the calling process's namespace the original.
-fn make() -> io::Result<()> {
+/// Builds the template in a new mount namespace.
+fn create_template() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let namespace = File::open("/proc/self/ns/mnt")?;
-    leave_all_mounts(&[MOUNT_POINT])?;
+    pivot_to_empty_root(&[MOUNT_POINT])?;
     let root = fs::metadata("/")?.dev();
-    // As containers will. That takes a right of its own, and leads out of a chroot.
+    // Test `setns` as containers will use it: it needs `CAP_SYS_CHROOT` and escapes a chroot.
     setns(&namespace, CloneFlags::CLONE_NEWNS)?;
-    if fs::metadata("/")?.dev() == root { Ok(()) } else { Err(io::Error::other("this is a chroot")) }
+    if fs::metadata("/")?.dev() == root { Ok(()) } else { Err(io::Error::other("running in a chroot")) }
 }
 
-/// Only for a process whose mount namespace is its own: all that is left there is a read-only root with these directories.
-pub fn leave_all_mounts(directories: &[&str]) -> io::Result<()> {
+/// Replaces all mounts with a read-only root that contains `directories`. The caller must have a
+/// private mount namespace.
+///
+/// # Errors
+///
+/// Fails if a mount operation fails.
+pub fn pivot_to_empty_root(directories: &[&str]) -> io::Result<()> {
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
     let root = mount::new_filesystem("tmpfs", &[("size", "4096"), ("mode", "0555")], libc::MOUNT_ATTR_NOSUID)?;
-    // Somewhere that certainly exists.
-    let place = Path::new("/proc");
-    mount::attach(root.as_fd(), place)?;
-    mount::pivot_root(place)?;
+    // Any existing directory works.
+    let mount_point = Path::new("/proc");
+    mount::attach(root.as_fd(), mount_point)?;
+    mount::pivot_root(mount_point)?;
     directories.iter().try_for_each(fs::create_dir)?;
-    mount::set_attributes(Mounted::Path(Path::new("/")), libc::MOUNT_ATTR_RDONLY, 0, false)
+    mount::set_attributes(MountRef::Path(Path::new("/")), libc::MOUNT_ATTR_RDONLY, 0, false)
 }

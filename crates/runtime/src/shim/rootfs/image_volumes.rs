@@ -41,6 +41,10 @@ pub struct ImageVolume {
 
 impl ImageVolume {
     /// Creates the container's volumes, still empty. Runs in the host's mount namespace.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a target is not below the root or a directory cannot be created.
     pub fn create_all(intent: &Intent) -> Result<Vec<Self>, Error> {
         let create = |(index, target): (usize, &String)| {
             let step = || format!("create image volume {target}");
@@ -58,11 +62,15 @@ impl ImageVolume {
     ///
     /// Returns false if the volume must be skipped, because it would cover the root or a part of
     /// `/proc`, `/sys` or `/dev`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the content cannot be copied.
     pub fn populate(&self) -> Result<bool, Error> {
         let populate = || -> io::Result<bool> {
             let (root, target) = (Path::new("/"), Path::new(&self.target));
-            safe_path::make_directories(root, target)?;
-            let Some(source) = locate_in_image(&safe_path::find(root, target)?)? else { return Ok(false) };
+            safe_path::create_dir_all(root, target)?;
+            let Some(source) = locate_in_image(&safe_path::open_path(root, target)?)? else { return Ok(false) };
             copy_tree(&source, &descriptor_path(&self.tree).join("."))?;
             Ok(true)
         };

@@ -1,8 +1,7 @@
-//! Reading and making things below a directory whose content is not trusted.
+//! File operations confined to an untrusted directory tree, using openat2(2).
 //!
-//! In: a root directory and a path inside. Out: files and directories that are certainly inside.
-//! Never: leaves the root through a link or `..` (the kernel resolves as if the root were `/`), nor through one of the kernel's own links:
-//! `/proc/self/fd/7` and `/proc/1/root` lead wherever a process has something open, whatever the root is.
+//! Symlinks and `..` resolve as if the tree's root were `/`. Magic links such as `/proc/self/fd/7`
+//! and `/proc/1/root` are rejected, because they can point anywhere.
 
 use std::{
     ffi::OsStr,
@@ -22,22 +21,27 @@ use nix::{
 };
 use rustix::fs::{OFlags, ResolveFlags, openat2};
 
-/// Tries at a path that is followed while something is mounted or renamed: the kernel says EAGAIN then.
-const TRIES: usize = 4096;
-/// Links that are followed before a path counts as a loop, as in the kernel.
+/// `openat2` fails with `EAGAIN` if it races with a mount or rename.
+const MAX_ATTEMPTS: usize = 4096;
+/// The symlink limit before `ELOOP`, same as the kernel's.
 pub const MAX_LINKS: usize = 40;
 
 fn open(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
     resolve(root, path, flags, ResolveFlags::IN_ROOT)
 }
 
-/// `way`: what becomes of a path that leads out. With RESOLVE_IN_ROOT it goes on in `root`, with RESOLVE_BENEATH it is an error (EXDEV).
-pub fn resolve(root: &File, path: &Path, flags: OFlag, way: ResolveFlags) -> Result<OwnedFd, Errno> {
+/// Opens `path` relative to `root`. With `RESOLVE_IN_ROOT` as the `scope`, escapes are clamped to
+/// `root`.
+///
+/// # Errors
+///
+/// Returns the `openat2` error, which is `EXDEV` for an escape under `RESOLVE_BENEATH`.
+pub fn resolve(root: &File, path: &Path, flags: OFlag, scope: ResolveFlags) -> Result<OwnedFd, Errno> {
     let flags = OFlags::from_bits_retain(flags.bits() as u32) | OFlags::CLOEXEC;
     // openat2(2) rejects a mode unless it may create the file.
     let mode = if flags.contains(OFlags::CREATE) { 0o644 } else { 0 };
-    for _ in 0..TRIES {
-        match openat2(root, path, flags, rustix::fs::Mode::from_raw_mode(mode), way | ResolveFlags::NO_MAGICLINKS) {
+    for _ in 0..MAX_ATTEMPTS {
+        match openat2(root, path, flags, rustix::fs::Mode::from_raw_mode(mode), scope | ResolveFlags::NO_MAGICLINKS) {
             Err(rustix::io::Errno::AGAIN) => {}
             result => return result.map_err(|error| Errno::from_raw(error.raw_os_error())),
         }
@@ -45,26 +49,37 @@ pub fn resolve(root: &File, path: &Path, flags: OFlag, way: ResolveFlags) -> Res
     Err(Errno::EAGAIN)
 }
 
-/// What is there, as a place only.
-pub fn find(root: &Path, path: &Path) -> io::Result<OwnedFd> {
+/// Opens `path` with `O_PATH`.
+///
+/// # Errors
+///
+/// Fails if it does not resolve inside `root`.
+pub fn open_path(root: &Path, path: &Path) -> io::Result<OwnedFd> {
     Ok(open(&File::open(root)?, path, OFlag::O_PATH)?)
 }
 
-/// Makes a directory below the process's own root its working directory.
-pub fn enter(path: &Path) -> io::Result<()> {
+/// Changes the working directory.
+///
+/// # Errors
+///
+/// Fails if `path` is not an accessible directory inside the process's root.
+pub fn chdir(path: &Path) -> io::Result<()> {
     let directory = open(&File::open("/")?, path, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
     nix::unistd::fchdir(directory.as_raw_fd())?;
-    // Nothing is known that would get here. Whoever did would have the machine's files.
-    // Unlike libc, rustix returns the "(unreachable)" prefix of a directory outside the root.
+    // Defense in depth: a working directory outside the root would expose the host's files. Unlike
+    // libc, rustix returns the "(unreachable)" prefix of such a directory.
     if rustix::process::getcwd(Vec::new())?.as_bytes().starts_with(b"/") {
         Ok(())
     } else {
-        Err(io::Error::other("it is outside of the container"))
+        Err(io::Error::other("outside the container's root"))
     }
 }
 
-/// Opens a device node below the process's own root, without waiting for anything. An error if something else has taken its place: `number`
-/// is major and minor.
+/// Opens a character device inside the process's root without blocking.
+///
+/// # Errors
+///
+/// Fails if it cannot be opened or its major and minor differ from `number`.
 pub fn open_device(path: &str, number: (u64, u64), flags: OFlag) -> io::Result<OwnedFd> {
     let device = open(&File::open("/")?, Path::new(path), flags | OFlag::O_NOCTTY | OFlag::O_NONBLOCK)?;
     let status = fstat(device.as_raw_fd())?;
@@ -72,25 +87,29 @@ pub fn open_device(path: &str, number: (u64, u64), flags: OFlag) -> io::Result<O
     if kind == SFlag::S_IFCHR && (major(status.st_rdev), minor(status.st_rdev)) == number {
         Ok(device)
     } else {
-        Err(io::Error::other(format!("the container's {path} is another file")))
+        Err(io::Error::other(format!("the container's {path} is not the expected device")))
     }
 }
 
-/// The text of a regular file, at most `limit` bytes; `None` if there is none.
+/// Reads up to `limit` bytes. Returns `None` if `path` is missing or not a regular file.
+///
+/// # Errors
+///
+/// Fails on any other I/O error.
 pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<String>> {
     use std::io::Read;
     let root = File::open(root)?;
-    // First as a place only: to open a device in place of the file can do something.
-    let place = match open(&root, Path::new(path), OFlag::O_PATH) {
+    // Check through `O_PATH` first, because opening a device can have side effects.
+    let handle = match open(&root, Path::new(path), OFlag::O_PATH) {
         Ok(fd) => File::from(fd),
         Err(Errno::ENOENT | Errno::ENOTDIR) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    // The kernel's files are none of the image: to read `/proc/kmsg` takes the machine's messages away.
-    if !place.metadata()?.is_file() || matches!(fstatfs(&place)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC) {
+    // Skip kernel files. Reading `/proc/kmsg`, for example, would consume the host's messages.
+    if !handle.metadata()?.is_file() || matches!(fstatfs(&handle)?.filesystem_type(), PROC_SUPER_MAGIC | SYSFS_MAGIC) {
         return Ok(None);
     }
-    // Non-blocking: a named pipe that has taken its place must not hold up the start.
+    // Non-blocking, in case the file was just replaced by a FIFO.
     let file = File::from(open(&root, Path::new(path), OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?);
     if !file.metadata()?.is_file() {
         return Ok(None);
@@ -100,47 +119,55 @@ pub fn read_text(root: &Path, path: &str, limit: u64) -> io::Result<Option<Strin
     Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-/// Makes an empty file; one that is there stays as it is.
-pub fn make_file(root: &Path, path: &Path) -> io::Result<()> {
+/// Creates an empty file unless one exists.
+///
+/// # Errors
+///
+/// Fails if it cannot be created inside `root`.
+pub fn create_file(root: &Path, path: &Path) -> io::Result<()> {
     open(&File::open(root)?, path, OFlag::O_CREAT | OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)?;
     Ok(())
 }
 
-/// Makes a directory with its parents, as `mkdir -p` would inside, and also where a link on the way leads nowhere yet.
-pub fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
-    make_below(&File::open(root)?, path, &mut 0)
+/// Like `mkdir -p` inside `root`, but also creates the targets of dangling symlinks.
+///
+/// # Errors
+///
+/// Fails on a symlink loop or if a component cannot be created.
+pub fn create_dir_all(root: &Path, path: &Path) -> io::Result<()> {
+    create_dir_all_in(&File::open(root)?, path, &mut 0)
 }
 
-/// `links`: how many were followed.
-fn make_below(root: &File, path: &Path, links: &mut usize) -> io::Result<()> {
+/// `links` counts the symlinks followed so far.
+fn create_dir_all_in(root: &File, path: &Path, links: &mut usize) -> io::Result<()> {
     let mut parent = open(root, Path::new("/"), OFlag::O_PATH | OFlag::O_DIRECTORY)?;
-    let mut so_far = PathBuf::from("/");
+    let mut current = PathBuf::from("/");
     for part in path.components() {
         let name = match part {
             Component::Normal(name) => name,
             Component::ParentDir => OsStr::new(".."),
             _ => continue,
         };
-        so_far.push(name);
-        parent = match open(root, &so_far, OFlag::O_PATH | OFlag::O_DIRECTORY) {
+        current.push(name);
+        parent = match open(root, &current, OFlag::O_PATH | OFlag::O_DIRECTORY) {
             Ok(fd) => fd,
             Err(Errno::ENOENT) => {
                 let mode = Mode::from_bits_truncate(0o755);
-                let made = match mkdirat(Some(parent.as_raw_fd()), name, mode) {
+                let created = match mkdirat(Some(parent.as_raw_fd()), name, mode) {
                     Ok(()) => true,
                     Err(Errno::EEXIST) => false,
                     Err(error) => return Err(error.into()),
                 };
-                if !made && let Ok(target) = readlinkat(Some(parent.as_raw_fd()), name) {
+                if !created && let Ok(target) = readlinkat(Some(parent.as_raw_fd()), name) {
                     *links += 1;
                     if *links > MAX_LINKS {
                         return Err(Errno::ELOOP.into());
                     }
-                    make_below(root, &so_far.with_file_name(target), links)?;
+                    create_dir_all_in(root, &current.with_file_name(target), links)?;
                 }
-                let directory = open(root, &so_far, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
-                if made {
-                    // Whatever the umask is.
+                let directory = open(root, &current, OFlag::O_RDONLY | OFlag::O_DIRECTORY)?;
+                if created {
+                    // Override the umask.
                     fchmod(directory.as_raw_fd(), mode)?;
                 }
                 directory
@@ -159,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_do_not_lead_out() {
+    fn symlinks_cannot_escape_the_root() {
         let outside = tempfile::tempdir().unwrap();
         fs::write(outside.path().join("passwd"), "secret").unwrap();
         let root = tempfile::tempdir().unwrap();
@@ -173,27 +200,27 @@ mod tests {
         assert_eq!(read("/absolute/passwd").as_deref(), Some("inside"));
         assert_eq!(read("/upwards/passwd").as_deref(), Some("inside"));
         assert_eq!(read("/real"), None);
-        // Whoever opens a socket fails: it stands for devices, which must not be opened either.
+        // Opening a socket fails, so it stands in for a device that must not be opened.
         let _socket = std::os::unix::net::UnixListener::bind(root.path().join("real/socket")).unwrap();
         assert_eq!(read("/real/socket"), None);
 
-        make_directories(root.path(), Path::new("/absolute/a/b")).unwrap();
+        create_dir_all(root.path(), Path::new("/absolute/a/b")).unwrap();
         assert!(root.path().join("real/a/b").is_dir());
-        make_directories(root.path(), Path::new("/etc/x")).unwrap();
+        create_dir_all(root.path(), Path::new("/etc/x")).unwrap();
         assert!(!outside.path().join("x").exists());
-        assert!(make_directories(root.path(), Path::new("/real/passwd/x")).is_err());
-        make_directories(root.path(), Path::new("/real/../../beside/c")).unwrap();
+        assert!(create_dir_all(root.path(), Path::new("/real/passwd/x")).is_err());
+        create_dir_all(root.path(), Path::new("/real/../../beside/c")).unwrap();
         assert!(root.path().join("beside/c").is_dir());
 
-        make_file(root.path(), Path::new("/absolute/../made")).unwrap();
-        make_file(root.path(), Path::new("/real/passwd")).unwrap();
+        create_file(root.path(), Path::new("/absolute/../made")).unwrap();
+        create_file(root.path(), Path::new("/real/passwd")).unwrap();
         assert_eq!((read("/made").as_deref(), read("/real/passwd").as_deref()), (Some(""), Some("inside")));
-        make_file(root.path(), Path::new("/etc/made")).unwrap();
+        create_file(root.path(), Path::new("/etc/made")).unwrap();
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1);
     }
 
     #[test]
-    fn the_kernels_own_links_do_not_count() {
+    fn rejects_magic_links() {
         let outside = tempfile::tempdir().unwrap();
         let open = File::open(outside.path()).unwrap();
         let link = outside.path().join("link");
@@ -209,33 +236,33 @@ mod tests {
             ("/proc/self/cwd".to_owned(), false),
         ];
         for (path, found) in rows {
-            assert_eq!(find(Path::new("/"), Path::new(&path)).is_ok(), found, "{path}");
+            assert_eq!(open_path(Path::new("/"), Path::new(&path)).is_ok(), found, "{path}");
         }
         for path in [format!("{magic}/made"), format!("{}/made", link.display())] {
-            assert!(make_directories(Path::new("/"), Path::new(&path)).is_err(), "{path}");
-            assert!(make_file(Path::new("/"), Path::new(&path)).is_err(), "{path}");
+            assert!(create_dir_all(Path::new("/"), Path::new(&path)).is_err(), "{path}");
+            assert!(create_file(Path::new("/"), Path::new(&path)).is_err(), "{path}");
             assert!(!outside.path().join("made").exists(), "{path}");
         }
     }
 
     #[test]
-    fn devices_are_what_they_are_called() {
+    fn verifies_device_numbers() {
         assert!(open_device("/dev/null", (1, 3), OFlag::O_RDONLY).is_ok());
         assert!(open_device("/dev/null", (5, 2), OFlag::O_RDONLY).is_err());
         assert!(open_device("/etc/passwd", (1, 3), OFlag::O_RDONLY).is_err());
     }
 
     #[test]
-    fn links_that_lead_nowhere_yet_get_their_directories_inside() {
+    fn creates_targets_of_dangling_symlinks() {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir(root.path().join("var")).unwrap();
         for (link, target) in [("var/run", "/only-inside"), ("var/log", "volatile/log"), ("var/round", "gone/../round")] {
             std::os::unix::fs::symlink(target, root.path().join(link)).unwrap();
         }
         for (path, real) in [("/var/run/secrets", "only-inside/secrets"), ("/var/log/app", "var/volatile/log/app")] {
-            make_directories(root.path(), Path::new(path)).unwrap();
+            create_dir_all(root.path(), Path::new(path)).unwrap();
             assert!(root.path().join(real).is_dir(), "{path}");
         }
-        assert!(make_directories(root.path(), Path::new("/var/round/a")).is_err());
+        assert!(create_dir_all(root.path(), Path::new("/var/round/a")).is_err());
     }
 }

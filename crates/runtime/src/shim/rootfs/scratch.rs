@@ -1,8 +1,8 @@
-//! A small filesystem in memory for all that need not outlive the container: the Pod's `/etc` files, the termination message, links to
+//! A small per-container tmpfs for private `/etc` files, the termination message and symlinks to
 //! layers.
 //!
-//! In: the intent. Out: a detached tmpfs that the container's first process attaches for itself, and the message that the container left.
-//! Never: grows beyond its size (containers can write to some of its files); has a name on the machine.
+//! It is attached only in the container's mount namespace, and is size-limited because containers
+//! can write to it.
 
 use std::{
     fs::File,
@@ -25,43 +25,49 @@ use crate::{
     sys::mount,
 };
 
-/// What a container may leave as its last words, in bytes (upstream's limit).
+/// Maximum size of a termination message, as in Kubernetes.
 pub const MAX_TERMINATION_MESSAGE_BYTES: u64 = 4096;
 /// Bytes that the scratch may hold. Containers can write to some of its files (`/etc/hosts`, the termination message).
 const SCRATCH_BYTES: usize = 4 << 20;
-/// Inside: the mount point of the container's root.
+/// The mount point of the container's root.
 pub const ROOT: &str = "root";
-/// Inside: an empty directory that hides others.
-pub const NOTHING: &str = "nothing";
-/// Inside: an empty directory in which the container's cgroups are shown.
+/// An empty directory for masking paths.
+pub const EMPTY: &str = "nothing";
+/// An empty directory that holds the container's cgroup mounts.
 pub const CGROUPS: &str = "cgroups";
-/// Inside: links to the layers, the upper and the work directory, by number and name.
+/// Names of the symlinks to the upper and work directories.
 const UPPER: &str = "u";
 const WORK: &str = "w";
 const TERMINATION_MESSAGE: &str = "message";
 
-/// The filesystem, its files, and what must stay as it is while the container runs.
+/// The scratch tmpfs and the layer locks held while the container runs.
 pub struct Scratch {
-    /// Attached nowhere yet.
+    /// The detached mount.
     pub tree: OwnedFd,
     message: Option<File>,
     /// Options of the overlay, relative to the scratch, if one is to be mounted.
     pub overlay: String,
-    /// Name inside, and where in the container.
+    /// Each file's name in the scratch and its target in the container.
     pub files: Vec<(PathBuf, String)>,
-    /// Shared locks: the image store deletes no layer that somebody has locked.
+    /// Shared locks that stop the image store from deleting the layers.
     _layers: Vec<File>,
 }
 
 impl Scratch {
-    /// `own`: upper and work directory, which exist, of an overlay that is still to be mounted.
-    /// `etc`: the files that the container does not share with its Pod.
-    pub fn make(intent: &Intent, etc: &[&EtcFile], own: Option<[&Path; 2]>) -> Result<Self, Error> {
-        let step = || "make the container's scratch".into();
+    /// Creates the scratch with the container's private `etc` files.
+    ///
+    /// `overlay_dirs` holds the existing upper and work directories if an overlay must be mounted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the tmpfs cannot be set up, a layer cannot be locked or the message path is inside
+    /// `/proc`.
+    pub fn new(intent: &Intent, etc: &[&EtcFile], overlay_dirs: Option<[&Path; 2]>) -> Result<Self, Error> {
+        let step = || "create the container's scratch tmpfs".into();
         let size = SCRATCH_BYTES.to_string();
         let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
         let tree = mount::new_filesystem("tmpfs", &[("size", &size), ("mode", "0700")], attributes).context(step)?;
-        for (name, mode) in [(ROOT, 0o755), (NOTHING, 0o555), (CGROUPS, 0o755)] {
+        for (name, mode) in [(ROOT, 0o755), (EMPTY, 0o555), (CGROUPS, 0o755)] {
             rustix::fs::mkdirat(&tree, name, Mode::from_bits_truncate(mode)).context(step)?;
         }
         let mut files = Vec::new();
@@ -72,7 +78,7 @@ impl Scratch {
         }
         let mut message = None;
         if let Some(target) = &intent.spec.termination_message_path {
-            bind_mounts::refuse_proc(target)?;
+            bind_mounts::check_proc_mount(target)?;
             let file = create(&tree, TERMINATION_MESSAGE, 0o666).context(step)?;
             // Any user of the container may write it, whatever the umask is.
             rustix::fs::fchmod(&file, Mode::from_bits_truncate(0o666)).context(step)?;
@@ -80,19 +86,19 @@ impl Scratch {
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
         let layers = lock_layers(&intent.spec.layers)?;
-        let overlay = own.map(|own| link_layers(&tree, intent, own)).transpose()?.unwrap_or_default();
+        let overlay = overlay_dirs.map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs)).transpose()?.unwrap_or_default();
         Ok(Scratch { tree, message, overlay, files, _layers: layers })
     }
 
-    /// What the container left at its termination message path. The file is ours and bound into the container, so no link of its making
-    /// counts.
+    /// Reads the termination message through the shim's own fd, so symlinks created by the
+    /// container have no effect.
     pub fn termination_message(&mut self) -> String {
         let Some(file) = &mut self.message else { return String::new() };
         let mut bytes = Vec::new();
-        // The end says more than the beginning, and it is what upstream keeps.
-        let begin = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
-        let read = file.seek(SeekFrom::Start(begin)).and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
-        if read.is_err() {
+        // Keep the tail, like the kubelet.
+        let offset = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(MAX_TERMINATION_MESSAGE_BYTES));
+        let result = file.seek(SeekFrom::Start(offset)).and_then(|_| file.take(MAX_TERMINATION_MESSAGE_BYTES).read_to_end(&mut bytes));
+        if result.is_err() {
             return String::new();
         }
         let mut text = String::from_utf8_lossy(&bytes).into_owned();
@@ -104,7 +110,8 @@ impl Scratch {
     }
 }
 
-/// The options of an overlay. Short names: they must fit a page and must not contain separators. Highest first, as the overlay wants it.
+/// Links the layers under short names and returns the overlay options, topmost layer first. The
+/// options must fit in a page, and paths must not contain separators.
 fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Result<String, Error> {
     let link = |target: &Path, name: &str| rustix::fs::symlinkat(target, tree, name).context(|| format!("link {}", target.display()));
     let mut names = Vec::new();
@@ -113,7 +120,7 @@ fn link_layers(tree: &OwnedFd, intent: &Intent, [upper, work]: [&Path; 2]) -> Re
         names.push(index.to_string());
     }
     names.reverse();
-    // The lowest layer holds what is mounted over in every container: what an image lacks would otherwise be made in the upper directory.
+    // The base layer provides the standard mount points, keeping them out of the upper directory.
     link(&intent.base, "b")?;
     names.push("b".into());
     link(upper, UPPER)?;
@@ -132,13 +139,13 @@ fn lock_layers(layers: &[PathBuf]) -> Result<Vec<File>, Error> {
         let step = || format!("lock image layer {}", layer.display());
         let file = File::open(layer).context(|| format!("find image layer {}", layer.display()))?;
         file.lock_shared().context(step)?;
-        // Whoever had it locked until now may have moved it away to delete it.
-        let (locked, there) = (file.metadata().context(step)?, std::fs::metadata(layer).context(step)?);
-        if (locked.dev(), locked.ino()) == (there.dev(), there.ino()) {
+        // The previous lock holder may have renamed the layer to delete it.
+        let (locked, current) = (file.metadata().context(step)?, std::fs::metadata(layer).context(step)?);
+        if (locked.dev(), locked.ino()) == (current.dev(), current.ino()) {
             Ok(file)
         } else {
             Err(Error::Failed(format!("image layer {} was replaced: start the container again", layer.display())))
         }
     };
-    layers.iter().filter(|layer| !rootfs_pool::is_machine(layer)).map(lock).collect()
+    layers.iter().filter(|layer| !rootfs_pool::is_host_root(layer)).map(lock).collect()
 }

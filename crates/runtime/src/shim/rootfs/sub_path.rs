@@ -1,7 +1,7 @@
-//! The part of a volume that a container mounts (`subPath`), found without leaving the volume.
+//! Resolves a volume's `subPath` to an fd.
 //!
-//! In: the volume on the machine and a relative path below it. Out: a descriptor of that file or directory, which is what gets mounted.
-//! Never: follows a link out of the volume, even one that a container swaps in meanwhile: each step is the kernel's, from a descriptor.
+//! Every step uses `RESOLVE_BENEATH`, so symlinks cannot escape the volume even if a container
+//! swaps them concurrently.
 
 use std::{
     collections::VecDeque,
@@ -20,10 +20,15 @@ use rustix::fs::ResolveFlags;
 
 use super::safe_path;
 
-/// Absolute links that are followed on the way to a subPath.
+/// Maximum absolute symlinks followed in one `subPath`.
 const MAX_ABSOLUTE_LINKS: usize = 8;
 
-/// Opens `path` below `volume`, as a place only. A part that is missing is made as a directory with the volume's own mode.
+/// Opens `path` in `volume` with `O_PATH`, creating missing components as directories with the
+/// volume's mode.
+///
+/// # Errors
+///
+/// Fails if `path` is absolute, contains `..`, escapes the volume or cannot be created.
 pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
     let root = File::open(volume)?;
     let mode = {
@@ -35,50 +40,50 @@ pub fn open(volume: &Path, path: &str) -> io::Result<OwnedFd> {
         match part {
             Component::Normal(name) => names.push_back(name.to_owned()),
             Component::CurDir => {}
-            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "a subPath is relative and has no '..'")),
+            _ => return Err(io::Error::new(io::ErrorKind::InvalidInput, "subPath must be relative and must not contain '..'")),
         }
     }
-    let mut so_far = PathBuf::from(".");
-    let mut place = beneath(&root, &so_far, OFlag::O_PATH)?;
+    let mut current = PathBuf::from(".");
+    let mut handle = open_beneath(&root, &current, OFlag::O_PATH)?;
     let mut links = 0..MAX_ABSOLUTE_LINKS;
     while let Some(name) = names.pop_front() {
-        so_far.push(&name);
-        place = match beneath(&root, &so_far, OFlag::O_PATH) {
+        current.push(&name);
+        handle = match open_beneath(&root, &current, OFlag::O_PATH) {
             Ok(found) => found,
             Err(Errno::ENOENT) => {
-                match mkdirat(Some(place.as_raw_fd()), name.as_os_str(), mode) {
+                match mkdirat(Some(handle.as_raw_fd()), name.as_os_str(), mode) {
                     Ok(()) => {
-                        // The umask must not narrow it, and the descriptor is certainly what was made.
+                        // Override the umask, without following a symlink swapped in since.
                         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
-                        fchmod(beneath(&root, &so_far, flags)?.as_raw_fd(), mode)?;
+                        fchmod(open_beneath(&root, &current, flags)?.as_raw_fd(), mode)?;
                     }
                     Err(Errno::EEXIST) => {}
                     Err(error) => return Err(error.into()),
                 }
-                beneath(&root, &so_far, OFlag::O_PATH)?
+                open_beneath(&root, &current, OFlag::O_PATH)?
             }
-            // An absolute link may still name a place in the volume. The way there begins anew.
+            // An absolute symlink may still point into the volume. If so, restart from its root.
             Err(Errno::EXDEV) => {
-                let target = links.next().and_then(|_| readlinkat(Some(place.as_raw_fd()), name.as_os_str()).ok());
-                let Some(inside) = target.and_then(|target| relative_to(volume, Path::new(&target))) else {
-                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, "subPath leads out of its volume"));
+                let target = links.next().and_then(|_| readlinkat(Some(handle.as_raw_fd()), name.as_os_str()).ok());
+                let Some(relative) = target.and_then(|target| relative_to(volume, Path::new(&target))) else {
+                    return Err(io::Error::new(io::ErrorKind::PermissionDenied, "subPath escapes its volume"));
                 };
-                inside.iter().rev().for_each(|name| names.push_front(name.to_owned()));
-                so_far = PathBuf::from(".");
-                beneath(&root, &so_far, OFlag::O_PATH)?
+                relative.iter().rev().for_each(|name| names.push_front(name.to_owned()));
+                current = PathBuf::from(".");
+                open_beneath(&root, &current, OFlag::O_PATH)?
             }
             Err(error) => return Err(error.into()),
         };
     }
-    Ok(place)
+    Ok(handle)
 }
 
-/// By its text alone: nothing outside of the volume is looked at.
+/// Strips the volume's prefix lexically, without accessing `target`.
 fn relative_to(volume: &Path, target: &Path) -> Option<PathBuf> {
     target.strip_prefix(volume).ok().or_else(|| target.strip_prefix(volume.canonicalize().ok()?).ok()).map(Path::to_owned)
 }
 
-fn beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
+fn open_beneath(root: &File, path: &Path, flags: OFlag) -> Result<OwnedFd, Errno> {
     safe_path::resolve(root, path, flags, ResolveFlags::BENEATH)
 }
 
@@ -92,7 +97,7 @@ mod tests {
 
     use super::*;
 
-    fn place(fd: &OwnedFd) -> PathBuf {
+    fn fd_path(fd: &OwnedFd) -> PathBuf {
         fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).unwrap()
     }
 
@@ -110,7 +115,7 @@ mod tests {
         symlink("/proc/self/root", root.join("magic")).unwrap();
         symlink(root.join("real"), root.join("current")).unwrap();
         symlink("nowhere", root.join("dangling")).unwrap();
-        // subPath, what is mounted
+        // (subPath, resolved path)
         let cases = [
             ("real", Some("real")),
             ("./real/file", Some("real/file")),
@@ -129,9 +134,9 @@ mod tests {
             ("/etc", None),
             ("real/file/x", None),
         ];
-        for (path, wanted) in cases {
-            let got = open(&root, path);
-            assert_eq!(got.as_ref().ok().map(place), wanted.map(|wanted| root.join(wanted)), "{path}: {got:?}");
+        for (path, expected) in cases {
+            let result = open(&root, path);
+            assert_eq!(result.as_ref().ok().map(fd_path), expected.map(|expected| root.join(expected)), "{path}: {result:?}");
         }
         assert_eq!(fs::metadata(root.join("new")).unwrap().permissions().mode() & 0o7777, 0o777);
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);

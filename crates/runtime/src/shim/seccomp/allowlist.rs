@@ -95,5 +95,5 @@ pub const BY_CAPABILITY: &[(&str, &str)] = &[
     ("SYS_RAWIO", "iopl ioperm"),
 ];
 
-/// The newest call that was considered for these tables; calls above it do not exist for a container.
+/// The newest call that these tables cover. Newer ones fail with `ENOSYS`.
 pub const NEWEST: u32 = syscalls::Sysno::file_setattr as u32;

@@ -21,6 +21,7 @@ const NUMBER_OFFSET: u32 = 0;
 const ARCHITECTURE_OFFSET: u32 = 4;
 const FIRST_ARGUMENT_OFFSET: u32 = 16;
 
+/// The filter result that fails a call with `ENOSYS`.
 pub const RETURN_ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
 
 /// A set of system calls of one ABI.
@@ -32,6 +33,10 @@ pub struct CallSet {
 
 impl CallSet {
     /// Adds the calls of `number` that meet all `conditions`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if seccompiler rejects the rule.
     pub fn add(&mut self, number: u32, conditions: Vec<SeccompCondition>) -> Result<(), BackendError> {
         if conditions.is_empty() {
             self.always.insert(number);
@@ -43,6 +48,10 @@ impl CallSet {
 
     /// Returns a section for [`link`]. Unlisted numbers above `newest` fail with ENOSYS, so that
     /// programs fall back to older calls.
+    ///
+    /// # Errors
+    ///
+    /// Fails if seccompiler rejects the filter.
     pub fn compile(self, matched: SeccompAction, otherwise: SeccompAction, newest: u32) -> Result<BpfProgram, BackendError> {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
         for number in self.always {
@@ -51,9 +60,9 @@ impl CallSet {
                 _ => ranges.push((number, number)),
             }
         }
-        let mut section = vec![step(LOAD, 0, 0, NUMBER_OFFSET)];
+        let mut section = vec![encode(LOAD, 0, 0, NUMBER_OFFSET)];
         section.extend(search(&ranges, matched.clone().into(), 0));
-        section.extend([step(IF_ABOVE, 0, 1, newest), step(RETURN, 0, 0, RETURN_ENOSYS)]);
+        section.extend([encode(IF_ABOVE, 0, 1, newest), encode(RETURN, 0, 0, RETURN_ENOSYS)]);
         let comparisons: BpfProgram = SeccompFilter::new(self.conditional, otherwise, matched, TargetArch::x86_64)?.try_into()?;
         // Only the leading check, up to the first return, depends on the architecture.
         section.extend(comparisons.into_iter().skip_while(|instruction| instruction.code != RETURN).skip(1));
@@ -64,28 +73,28 @@ impl CallSet {
 /// A prefix for a section that returns `action` for one call, optionally only for one value of the
 /// low 32 bits of its first argument.
 pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfProgram {
-    let argument = first_argument.map_or_else(Vec::new, |value| vec![step(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET), step(IF_EQUAL, 0, 1, value)]);
-    let call = vec![step(LOAD, 0, 0, NUMBER_OFFSET), step(IF_EQUAL, 0, argument.len() as u8 + 1, number)];
-    [call, argument, vec![step(RETURN, 0, 0, action)]].concat()
+    let argument = first_argument.map_or_else(Vec::new, |value| vec![encode(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET), encode(IF_EQUAL, 0, 1, value)]);
+    let call = vec![encode(LOAD, 0, 0, NUMBER_OFFSET), encode(IF_EQUAL, 0, argument.len() as u8 + 1, number)];
+    [call, argument, vec![encode(RETURN, 0, 0, action)]].concat()
 }
 
 /// Joins sections into a program. A call through any other ABI kills the process.
 pub fn link(sections: Vec<(Abi, BpfProgram)>) -> BpfProgram {
-    let mut program = vec![step(LOAD, 0, 0, ARCHITECTURE_OFFSET)];
+    let mut program = vec![encode(LOAD, 0, 0, ARCHITECTURE_OFFSET)];
     for (abi, section) in sections {
-        program.extend([step(IF_EQUAL, 1, 0, abi.audit_arch()), step(JUMP, 0, 0, section.len() as u32)]);
+        program.extend([encode(IF_EQUAL, 1, 0, abi.audit_arch()), encode(JUMP, 0, 0, section.len() as u32)]);
         program.extend(section);
     }
-    program.push(step(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS));
+    program.push(encode(RETURN, 0, 0, libc::SECCOMP_RET_KILL_PROCESS));
     program
 }
 
 /// Whether the program passes any call to a listener.
 pub fn notifies(program: &[sock_filter]) -> bool {
-    program.contains(&step(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF))
+    program.contains(&encode(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF))
 }
 
-fn step(code: u16, jt: u8, jf: u8, k: u32) -> sock_filter {
+fn encode(code: u16, jt: u8, jf: u8, k: u32) -> sock_filter {
     sock_filter { code, jt, jf, k }
 }
 
@@ -94,16 +103,16 @@ fn step(code: u16, jt: u8, jf: u8, k: u32) -> sock_filter {
 /// once for every system call.
 fn search(ranges: &[(u32, u32)], action: u32, skip: usize) -> BpfProgram {
     match ranges {
-        [] => vec![step(JUMP, 0, 0, skip as u32)],
+        [] => vec![encode(JUMP, 0, 0, skip as u32)],
         [(first, last)] => {
-            vec![step(IF_AT_LEAST, 0, 2, *first), step(IF_ABOVE, 1, 0, *last), step(RETURN, 0, 0, action), step(JUMP, 0, 0, skip as u32)]
+            vec![encode(IF_AT_LEAST, 0, 2, *first), encode(IF_ABOVE, 1, 0, *last), encode(RETURN, 0, 0, action), encode(JUMP, 0, 0, skip as u32)]
         }
         _ => {
             let (lower, upper) = ranges.split_at(ranges.len() / 2);
             let above = search(upper, action, skip);
             let below = search(lower, action, above.len() + skip);
             // A conditional jump alone reaches only 255 instructions.
-            [vec![step(IF_AT_LEAST, 0, 1, upper[0].0), step(JUMP, 0, 0, below.len() as u32)], below, above].concat()
+            [vec![encode(IF_AT_LEAST, 0, 1, upper[0].0), encode(JUMP, 0, 0, below.len() as u32)], below, above].concat()
         }
     }
 }
@@ -114,18 +123,18 @@ pub fn evaluate(program: &[sock_filter], abi: Abi, number: u32, argument: u64) -
     const AND: u16 = 0x54;
     let mut data = vec![number, abi.audit_arch(), 0, 0];
     data.extend((0..6).flat_map(|_| [argument as u32, (argument >> 32) as u32]));
-    let (mut accumulator, mut at) = (0, 0);
+    let (mut accumulator, mut pc) = (0, 0);
     loop {
-        let sock_filter { code, jt, jf, k } = program[at];
+        let sock_filter { code, jt, jf, k } = program[pc];
         let jump = |condition: bool| usize::from(if condition { jt } else { jf });
-        at += 1;
+        pc += 1;
         match code {
             LOAD => accumulator = data[k as usize / 4],
             AND => accumulator &= k,
-            JUMP => at += k as usize,
-            IF_EQUAL => at += jump(accumulator == k),
-            IF_ABOVE => at += jump(accumulator > k),
-            IF_AT_LEAST => at += jump(accumulator >= k),
+            JUMP => pc += k as usize,
+            IF_EQUAL => pc += jump(accumulator == k),
+            IF_ABOVE => pc += jump(accumulator > k),
+            IF_AT_LEAST => pc += jump(accumulator >= k),
             RETURN => return k,
             other => panic!("instruction {other:#x}"),
         }

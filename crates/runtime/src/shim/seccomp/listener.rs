@@ -13,6 +13,7 @@ use crate::sys;
 pub struct Listener(pub OwnedFd);
 
 impl Listener {
+    /// Returns the fd to poll for notifications.
     pub fn poll_fd(&self) -> PollFd<'_> {
         PollFd::new(self.0.as_fd(), PollFlags::POLLIN)
     }

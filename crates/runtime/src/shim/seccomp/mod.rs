@@ -1,8 +1,7 @@
-//! The default seccomp filter: what containers may ask of the kernel.
+//! Compiles and installs seccomp filters.
 //!
-//! In: the table of system calls and the container's capabilities, or a profile. Out: BPF programs, compiled by seccompiler, and their
-//! installation.
-//! Never: allows by default; an unlisted call is refused with EPERM, one newer than the table with ENOSYS so that programs fall back.
+//! The default filter is an allowlist that depends on the container's capabilities. Unlisted calls
+//! fail with `EPERM`. Calls newer than the list fail with `ENOSYS`, so that programs fall back.
 
 mod abi;
 mod allowlist;
@@ -24,7 +23,7 @@ use seccompiler::{BackendError, BpfProgram, SeccompAction, SeccompCmpArgLen, Sec
 use self::{abi::Abi, bpf::CallSet};
 use crate::{Error, Seccomp, Security, sys};
 
-/// clone(2) flags that make namespaces: CLONE_NEWNS, CGROUP, UTS, IPC, USER, PID, NET.
+/// The clone(2) flags that create mount, cgroup, UTS, IPC, user, PID and network namespaces.
 const CLONE_NAMESPACES: u64 = 0x7e02_0000;
 // unshare(2) flags that create no namespace.
 const UNSHARE_FLAGS: u64 = (libc::CLONE_FS | libc::CLONE_FILES | libc::CLONE_SYSVSEM) as u64;
@@ -34,26 +33,30 @@ const PERSONALITY_FLAGS: u64 = 0x8 | 0x2_0000 | 0x4_0000;
 const PERSONALITY_QUERY: u64 = 0xffff_ffff;
 // The operation of socketcall(2) that creates a socket.
 pub const SOCKETCALL_SOCKET: u32 = 1;
-/// socket(2) families that lead past the container: the kernel's cryptography, whose faults have let anybody change files in the page
-/// cache (CVE-2026-31431), and the hypervisor.
-const REFUSED_FAMILIES: [u64; 2] = [38, 40];
+/// Socket families that reach outside the container: `AF_ALG`, whose bugs have allowed page cache
+/// writes (CVE-2026-31431), and `AF_VSOCK`.
+const DENIED_FAMILIES: [u64; 2] = [38, 40];
 
-/// The programs to install, in this order; none if everything is allowed.
+/// Returns a container's filters in installation order, or none if it is unconfined.
+///
+/// # Errors
+///
+/// Fails if the profile cannot be read or compiled.
 pub fn filters(security: &Security, capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
     match &security.seccomp {
         _ if security.privileged => Ok(Arc::default()),
         Seccomp::Unconfined => Ok(Arc::default()),
-        Seccomp::RuntimeDefault => cached(capabilities),
+        Seccomp::RuntimeDefault => cached_default_filters(capabilities),
         Seccomp::Localhost(path) => profile::load(path, capabilities).map(Arc::new),
     }
 }
 
-type Compiled = Vec<(BTreeSet<&'static str>, Arc<Vec<BpfProgram>>)>;
+type FilterCache = Vec<(BTreeSet<&'static str>, Arc<Vec<BpfProgram>>)>;
 
-/// The filters for these capabilities: compiled once, also for processes that are forked from this one.
-fn cached(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
-    static COMPILED: Mutex<Compiled> = Mutex::new(Vec::new());
-    // Others make no difference.
+/// Returns the default filters, cached for this process and its forks.
+fn cached_default_filters(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>, Error> {
+    static COMPILED: Mutex<FilterCache> = Mutex::new(Vec::new());
+    // Only these capabilities affect the filter.
     let relevant: BTreeSet<&'static str> =
         allowlist::BY_CAPABILITY.iter().map(|(name, _)| *name).filter(|name| capabilities.contains(name)).collect();
     let mut compiled = COMPILED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -61,21 +64,25 @@ fn cached(capabilities: &BTreeSet<&'static str>) -> Result<Arc<Vec<BpfProgram>>,
         return Ok(filters.clone());
     }
     let filters = Arc::new(vec![default_filter(capabilities)?]);
-    // A shim compiles for its few containers; the one it was forked from only what it was asked for ahead.
+    // The cache stays small: a shim runs few containers, and the spawner only precompiles.
     compiled.push((relevant, filters.clone()));
     Ok(filters)
 }
 
-/// Compiles ahead what nearly every container gets.
-pub fn prepare() {
-    if let Ok(granted) = super::process::capabilities::granted(&Security::default(), true) {
-        let _ = cached(&granted.names);
+/// Precompiles the filter for the default capabilities.
+pub fn precompile() {
+    if let Ok(granted) = super::process::capabilities::resolve(&Security::default(), true) {
+        let _ = cached_default_filters(&granted.names);
     }
 }
 
 /// Installs a filter for this process. It needs `no_new_privs` or CAP_SYS_ADMIN.
 ///
 /// Returns the descriptor for a `Listener` if the filter needs one.
+///
+/// # Errors
+///
+/// Fails if the kernel rejects the filter.
 pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
     if bpf::notifies(program) {
         match sys::seccomp::install_filter_with_listener(program) {
@@ -106,7 +113,7 @@ fn compile_section(abi: Abi, capabilities: &BTreeSet<&'static str>) -> Result<Bp
     let without = |bits| first(SeccompCmpOp::MaskedEq(bits), 0);
     allow("personality", vec![without(!PERSONALITY_FLAGS)?])?;
     allow("personality", vec![first(SeccompCmpOp::Eq, PERSONALITY_QUERY)?])?;
-    allow("socket", REFUSED_FAMILIES.into_iter().map(|family| first(SeccompCmpOp::Ne, family)).collect::<Result<_, _>>()?)?;
+    allow("socket", DENIED_FAMILIES.into_iter().map(|family| first(SeccompCmpOp::Ne, family)).collect::<Result<_, _>>()?)?;
     allow("clone", vec![without(CLONE_NAMESPACES)?])?;
     allow("unshare", vec![SeccompCondition::new(0, SeccompCmpArgLen::Qword, SeccompCmpOp::MaskedEq(!UNSHARE_FLAGS), 0)?])?;
 
@@ -180,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_is_compiled_once_for_what_matters_to_it() {
-        let plain = cached(&BTreeSet::from(["CHOWN"])).unwrap();
-        assert!(Arc::ptr_eq(&plain, &cached(&BTreeSet::from(["KILL"])).unwrap()));
-        assert!(!Arc::ptr_eq(&plain, &cached(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()));
+    fn caches_filters_by_relevant_capabilities() {
+        let plain = cached_default_filters(&BTreeSet::from(["CHOWN"])).unwrap();
+        assert!(Arc::ptr_eq(&plain, &cached_default_filters(&BTreeSet::from(["KILL"])).unwrap()));
+        assert!(!Arc::ptr_eq(&plain, &cached_default_filters(&BTreeSet::from(["SYS_ADMIN", "SYS_PTRACE"])).unwrap()));
     }
 }

@@ -1,8 +1,7 @@
-//! Seccomp profiles in the OCI (and Docker) JSON format, from a file of the machine.
+//! Compiles seccomp profiles in the OCI and Docker JSON format.
 //!
-//! In: the file and the container's capabilities. Out: BPF programs that together answer as the profile says, compiled by seccompiler.
-//! Never: ignores what it does not know: an action, operator or architecture that cannot be honoured is an error. Names of system calls
-//! that this architecture does not have mean nothing, as for every other runtime.
+//! Unsupported actions, operators and architectures are errors. As in other runtimes, system calls
+//! that the architecture lacks are ignored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,23 +77,27 @@ struct Condition {
 }
 
 /// Reads and compiles a profile.
+///
+/// # Errors
+///
+/// Fails if the file is unreadable or invalid, or uses an unsupported feature.
 pub fn load(path: &Path, capabilities: &BTreeSet<&'static str>) -> Result<Vec<BpfProgram>, Error> {
     use std::io::Read;
     let step = || format!("read seccomp profile {}", path.display());
     let mut text = Vec::new();
     std::fs::File::open(path).and_then(|file| file.take(MAX_PROFILE_BYTES).read_to_end(&mut text)).context(step)?;
-    compile(&text, capabilities, kernel_release::running().unwrap_or_default())
+    compile(&text, capabilities, kernel_release::current().unwrap_or_default())
         .map_err(|error| Error::Failed(format!("seccomp profile {}: {error}", path.display())))
 }
 
 fn compile(text: &[u8], capabilities: &BTreeSet<&'static str>, kernel: (u32, u32)) -> Result<Vec<BpfProgram>, String> {
     let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let abis = abis(&profile)?;
-    let default = action(&profile.default_action, profile.default_errno_ret)?;
+    let default = parse_action(&profile.default_action, profile.default_errno_ret)?;
     let mut rules = Vec::new();
     for rule in &profile.syscalls {
         if applies(rule, capabilities, kernel)? {
-            rules.push((rule, action(&rule.action, rule.errno_ret)?));
+            rules.push((rule, parse_action(&rule.action, rule.errno_ret)?));
         }
     }
     let program = |selects: &dyn Fn(&SeccompAction) -> bool, matched: &SeccompAction, otherwise: &SeccompAction| {
@@ -112,11 +115,11 @@ fn compile(text: &[u8], capabilities: &BTreeSet<&'static str>, kernel: (u32, u32
         Ok::<_, String>(bpf::link(sections))
     };
     let allow = SeccompAction::Allow;
-    // In an order that does not depend on the file's.
+    // Sorted, so that the result does not depend on the rule order.
     let actions: BTreeMap<u32, &SeccompAction> = rules.iter().map(|(_, action)| (action.clone().into(), action)).collect();
     let mut programs = Vec::new();
-    // Each program answers for one action, and the last for whatever has no rule of its own: it may forbid installing any more. The kernel
-    // takes the strictest answer.
+    // Emit one program per action; the kernel applies the strictest result. The default action goes
+    // last, because it may forbid installing more filters.
     for action in actions.into_values().filter(|action| **action != allow && **action != default) {
         programs.push(program(&|other| other == action, action, &allow)?);
     }
@@ -136,14 +139,14 @@ fn abis(profile: &Profile) -> Result<Vec<Abi>, String> {
     } else if names.is_empty() || lists(Abi::Native) {
         Ok(vec![Abi::Native])
     } else {
-        Err(format!("it is not for {}", Abi::Native.profile_names()[0]))
+        Err(format!("the profile does not support {}", Abi::Native.profile_names()[0]))
     }
 }
 
 fn add_rule(calls: &mut CallSet, abi: Abi, rule: &Rule, action: &SeccompAction) -> Result<(), String> {
     let describe = |error: BackendError| error.to_string();
     let arguments = rule.args.as_deref().unwrap_or_default();
-    let conditions = arguments.iter().map(|argument| condition(abi, argument)).collect::<Result<Vec<_>, _>>()?;
+    let conditions = arguments.iter().map(|argument| parse_condition(abi, argument)).collect::<Result<Vec<_>, _>>()?;
     for name in &rule.names {
         if let Some(number) = abi.number(name) {
             calls.add(number, conditions.clone()).map_err(describe)?;
@@ -162,7 +165,7 @@ fn denies(action: &SeccompAction) -> bool {
     !matches!(action, SeccompAction::Allow | SeccompAction::Log | SeccompAction::Trace(_))
 }
 
-fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
+fn parse_action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
     Ok(match name {
         "SCMP_ACT_ALLOW" => SeccompAction::Allow,
         "SCMP_ACT_ERRNO" => SeccompAction::Errno(errno.unwrap_or(libc::EPERM as u32)),
@@ -171,11 +174,11 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, String> {
         "SCMP_ACT_TRAP" => SeccompAction::Trap,
         "SCMP_ACT_LOG" => SeccompAction::Log,
         "SCMP_ACT_TRACE" => SeccompAction::Trace(errno.unwrap_or(libc::EPERM as u32)),
-        other => return Err(format!("action {other:?} is not known")),
+        other => return Err(format!("unsupported action {other:?}")),
     })
 }
 
-fn condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, String> {
+fn parse_condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, String> {
     let (operator, value) = match argument.op.as_str() {
         "SCMP_CMP_EQ" => (SeccompCmpOp::Eq, argument.value),
         "SCMP_CMP_NE" => (SeccompCmpOp::Ne, argument.value),
@@ -183,9 +186,9 @@ fn condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, String> 
         "SCMP_CMP_LE" => (SeccompCmpOp::Le, argument.value),
         "SCMP_CMP_GE" => (SeccompCmpOp::Ge, argument.value),
         "SCMP_CMP_GT" => (SeccompCmpOp::Gt, argument.value),
-        // The mask comes first, then what has to be left.
+        // `value` is the mask and `valueTwo` the expected result.
         "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(argument.value), argument.value_two),
-        other => return Err(format!("operator {other:?} is not known")),
+        other => return Err(format!("unsupported operator {other:?}")),
     };
     let width = if abi == Abi::Native { SeccompCmpArgLen::Qword } else { SeccompCmpArgLen::Dword };
     SeccompCondition::new(argument.index, width, operator, value).map_err(|error| error.to_string())
@@ -193,18 +196,18 @@ fn condition(abi: Abi, argument: &Argument) -> Result<SeccompCondition, String> 
 
 fn applies(rule: &Rule, capabilities: &BTreeSet<&'static str>, kernel: (u32, u32)) -> Result<bool, String> {
     let has = |name: &String| capabilities.contains(name.strip_prefix("CAP_").unwrap_or(name));
-    let here = |name: &String| Abi::Native.profile_names().contains(&name.as_str());
+    let is_native = |name: &String| Abi::Native.profile_names().contains(&name.as_str());
     let new_enough =
-        |condition: &Condition| condition.min_kernel.as_deref().map(|least| kernel >= kernel_release::parse(least).unwrap_or_default());
+        |condition: &Condition| condition.min_kernel.as_deref().map(|minimum| kernel >= kernel_release::parse(minimum).unwrap_or_default());
     let (includes, excludes) = (&rule.includes, &rule.excludes);
     if excludes.min_kernel.is_some() {
-        return Err("excludes.minKernel is not known".into());
+        return Err("excludes.minKernel is not supported".into());
     }
     Ok(includes.caps.iter().all(has)
-        && (includes.arches.is_empty() || includes.arches.iter().any(here))
+        && (includes.arches.is_empty() || includes.arches.iter().any(is_native))
         && new_enough(includes).unwrap_or(true)
         && !excludes.caps.iter().any(has)
-        && !excludes.arches.iter().any(here))
+        && !excludes.arches.iter().any(is_native))
 }
 
 #[cfg(test)]
@@ -214,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    fn compiled(profile: Value, capabilities: &[&'static str]) -> Result<usize, String> {
+    fn count_programs(profile: Value, capabilities: &[&'static str]) -> Result<usize, String> {
         compile(profile.to_string().as_bytes(), &capabilities.iter().copied().collect(), (6, 1)).map(|programs| programs.len())
     }
 
@@ -267,7 +270,7 @@ mod tests {
                 json!({"defaultAction": "SCMP_ACT_KILL_PROCESS", "syscalls": [rule(&["read"], "SCMP_ACT_ALLOW"), rule(&["mkdir"], "SCMP_ACT_ERRNO")]}),
                 Ok(2),
             ),
-            (json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": ["SCMP_ARCH_S390X"]}), Err("is not for")),
+            (json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": ["SCMP_ARCH_S390X"]}), Err("does not support")),
             (json!({"defaultAction": "SCMP_ACT_NOTIFY"}), Err("SCMP_ACT_NOTIFY")),
             (json!({"syscalls": []}), Err("defaultAction")),
             (
@@ -282,22 +285,22 @@ mod tests {
             ),
         ];
         for (profile, expected) in rows {
-            match (compiled(profile.clone(), &[]), expected) {
+            match (count_programs(profile.clone(), &[]), expected) {
                 (Ok(count), Ok(expected)) => assert_eq!(count, expected, "{profile}"),
                 (Err(error), Err(part)) => assert!(error.contains(part), "{error}"),
-                (got, _) => panic!("{profile}: {got:?}"),
+                (result, _) => panic!("{profile}: {result:?}"),
             }
         }
     }
 
     #[test]
-    fn rules_for_some_containers() {
+    fn applies_includes_and_excludes() {
         let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
             {"names": ["bpf"], "action": "SCMP_ACT_ERRNO", "excludes": {"caps": ["CAP_SYS_ADMIN"]}},
             {"names": ["mount"], "action": "SCMP_ACT_KILL", "includes": {"caps": ["CAP_CHOWN"]}},
             {"names": ["ptrace"], "action": "SCMP_ACT_LOG", "includes": {"minKernel": "99.0"}}]});
         for (capabilities, programs) in [(&[][..], 1), (&["CHOWN"][..], 2), (&["SYS_ADMIN"][..], 0), (&["SYS_ADMIN", "CHOWN"][..], 1)] {
-            assert_eq!(compiled(profile.clone(), capabilities), Ok(programs), "{capabilities:?}");
+            assert_eq!(count_programs(profile.clone(), capabilities), Ok(programs), "{capabilities:?}");
         }
     }
 }

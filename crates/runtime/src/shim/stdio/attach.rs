@@ -1,9 +1,8 @@
-//! Clients that are attached to a container: its input comes from them, its output goes to them too.
+//! The shim's non-blocking attach server.
 //!
-//! In: connections on a socket in the container's directory, what the program wrote. Out: the program's input, terminal sizes, copies of
-//! the output.
-//! Never: blocks; keeps what was written while nobody was attached (the log has it); lets a client that reads nothing hold the program up
-//! for longer than its bound.
+//! It forwards clients' input and resizes to the container, and copies live output to them. Earlier
+//! output is available only in the log. A client that stops reading can stall the container for at
+//! most `STALL_SECONDS`.
 
 use std::{
     fs::File,
@@ -27,21 +26,21 @@ use crate::{
     linux::state::records,
 };
 
-/// Clients attached to one container at one time; more are turned away.
+/// Maximum concurrent clients per container. Further ones are disconnected.
 const MAX_ATTACHED: usize = 32;
-/// Bytes of output that wait for one client. When they are used up the program's output is read no further, as long as the client may
-/// stall.
+/// Output queued per client before the shim stops reading from the container.
 const QUEUED_OUTPUT_BYTES: usize = 1024 * 1024;
-/// Bytes of input that wait for the program. When they are used up no client's input is read.
+/// Input queued for the container before the shim stops reading from clients.
 const QUEUED_INPUT_BYTES: usize = 64 * 1024;
-/// How long a client with a full queue may take nothing before it is dropped, in seconds.
+/// How long a client with a full queue may make no progress before it is disconnected.
 const STALL_SECONDS: u64 = 30;
-/// How long clients may take to read the last output after the program has ended, in seconds; less than an agent waits for a shim.
+/// How long clients get to read the remaining output after the exit. Shorter than the agent's wait
+/// for a shim.
 const LINGER_SECONDS: u64 = 5;
 /// Bytes read from a client at once.
 const READ_BYTES: usize = 64 * 1024;
 
-/// What a wait can be for.
+/// Identifies a polled fd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source {
     Listener,
@@ -49,12 +48,12 @@ pub enum Source {
     Input,
 }
 
-/// The socket and who is connected to it.
-pub struct Attachment {
+/// The listening socket and its clients.
+pub struct AttachServer {
     listener: UnixListener,
     clients: Vec<Client>,
     input: Input,
-    /// Our end of the program's terminal, to size it.
+    /// The PTY master, for resizing.
     terminal: Option<File>,
 }
 
@@ -62,55 +61,60 @@ struct Client {
     socket: UnixStream,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
-    /// It has announced input, and that is not at its end.
+    /// The client has opened stdin and not yet closed it.
     sends_input: bool,
-    /// Since when it has taken nothing.
-    stalled: Option<Instant>,
-    gone: bool,
+    /// When writes to the client began to block.
+    stalled_since: Option<Instant>,
+    disconnected: bool,
 }
 
-/// The program's standard input.
+/// The container's stdin.
 struct Input {
-    /// None: the program has none, or no more.
-    to: Option<File>,
+    /// `None` if stdin is disabled or closed.
+    writer: Option<File>,
     pending: Vec<u8>,
-    /// Ends with the first client that sent some (`stdinOnce`).
+    /// Close stdin when the first client's input ends (`stdinOnce`).
     once: bool,
     /// To be closed when `pending` is written.
-    ends: bool,
+    closing: bool,
 }
 
-impl Attachment {
+impl AttachServer {
     /// Listens in the container's directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be bound.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let step = || format!("listen in {}", directory.display());
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(directory, flags, Mode::empty()).context(step)?;
         let listener = UnixListener::bind(records::attach_socket(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
-        let input = Input { to: None, pending: Vec::new(), once: false, ends: false };
-        Ok(Attachment { listener, clients: Vec::new(), input, terminal: None })
+        let input = Input { writer: None, pending: Vec::new(), once: false, closing: false };
+        Ok(AttachServer { listener, clients: Vec::new(), input, terminal: None })
     }
 
-    /// What clients write to; both do not block. `once`: the input ends with the first client's.
+    /// Sets the container's non-blocking stdin and PTY. `once` enables `stdinOnce`.
     pub fn connect(&mut self, input: Option<File>, terminal: Option<File>, once: bool) {
-        // A terminal's input does not end: its program would be hung up.
+        // Closing a terminal's input would hang up the container.
         self.input.once = once && terminal.is_none();
-        self.input.to = input;
+        self.input.writer = input;
         self.terminal = terminal;
     }
 
-    /// What to wait for, in the order of what `ready` has to be called with.
+    /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.
     pub fn sources(&self) -> Vec<(Source, PollFd<'_>)> {
         let mut sources = vec![(Source::Listener, PollFd::new(self.listener.as_fd(), PollFlags::POLLIN))];
-        if let Some(input) = self.input.to.as_ref().filter(|_| !self.input.pending.is_empty()) {
+        if let Some(input) = self.input.writer.as_ref().filter(|_| !self.input.pending.is_empty()) {
             sources.push((Source::Input, PollFd::new(input.as_fd(), PollFlags::POLLOUT)));
         }
         for (index, client) in self.clients.iter().enumerate() {
             let mut flags = PollFlags::empty();
-            flags.set(PollFlags::POLLIN, self.input.has_room());
+            flags.set(PollFlags::POLLIN, self.input.has_capacity());
             flags.set(PollFlags::POLLOUT, !client.outgoing.is_empty());
-            // A hang-up is reported whatever was asked for: one that is not to be read yet is not waited for either.
+            // Omit clients with nothing to poll for, since `POLLHUP` is always reported and would
+            // cause a busy loop.
             if !flags.is_empty() {
                 sources.push((Source::Client(index), PollFd::new(client.socket.as_fd(), flags)));
             }
@@ -118,20 +122,20 @@ impl Attachment {
         sources
     }
 
-    /// Some client must read before more output can be taken.
+    /// Returns whether a client's queue is full, so that output must pause.
     pub fn is_full(&self) -> bool {
         self.clients.iter().any(Client::is_full)
     }
 
-    /// How long to wait at most: until a client has stalled for too long.
+    /// Returns the time until the next stalled client must be disconnected.
     pub fn timeout(&self) -> PollTimeout {
         let now = clock::instant();
-        let stalled = self.clients.iter().filter(|client| client.is_full()).filter_map(|client| client.stalled);
-        let left = stalled.map(|since| Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))).min();
-        left.map_or(PollTimeout::NONE, milliseconds)
+        let stalled_since = self.clients.iter().filter(|client| client.is_full()).filter_map(|client| client.stalled_since);
+        let remaining = stalled_since.map(|since| Duration::from_secs(STALL_SECONDS).saturating_sub(now.duration_since(since))).min();
+        remaining.map_or(PollTimeout::NONE, poll_timeout)
     }
 
-    /// Does what can be done after a wait.
+    /// Handles the ready fds, flushes the queues and drops stalled clients.
     pub fn serve(&mut self, ready: &[Source]) {
         for source in ready {
             match source {
@@ -144,12 +148,12 @@ impl Attachment {
         let now = clock::instant();
         for client in &mut self.clients {
             client.write(now);
-            let stalled = client.is_full() && client.stalled.is_some_and(|since| now.duration_since(since).as_secs() >= STALL_SECONDS);
-            client.gone |= stalled;
+            let timed_out = client.is_full() && client.stalled_since.is_some_and(|since| now.duration_since(since).as_secs() >= STALL_SECONDS);
+            client.disconnected |= timed_out;
         }
         let once = self.input.once;
-        for client in self.clients.extract_if(.., |client| client.gone) {
-            self.input.ends |= once && client.sends_input;
+        for client in self.clients.extract_if(.., |client| client.disconnected) {
+            self.input.closing |= once && client.sends_input;
         }
         self.input.write();
     }
@@ -162,29 +166,29 @@ impl Attachment {
                     incoming: Vec::new(),
                     outgoing: Vec::new(),
                     sends_input: false,
-                    stalled: None,
-                    gone: false,
+                    stalled_since: None,
+                    disconnected: false,
                 });
             }
         }
     }
 
     fn read(&mut self, index: usize) {
-        let Some(client) = self.clients.get_mut(index).filter(|_| self.input.has_room()) else { return };
+        let Some(client) = self.clients.get_mut(index).filter(|_| self.input.has_capacity()) else { return };
         let mut buffer = vec![0; READ_BYTES];
         match client.socket.read(&mut buffer) {
             Ok(count @ 1..) => client.incoming.extend_from_slice(&buffer[..count]),
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => return,
-            Ok(0) | Err(_) => client.gone = true,
+            Ok(0) | Err(_) => client.disconnected = true,
         }
         loop {
             match attach_frames::decode(&mut client.incoming) {
                 Ok(None) => return,
-                Err(_) => return client.gone = true,
+                Err(_) => return client.disconnected = true,
                 Ok(Some((Kind::Input, _))) => client.sends_input = true,
                 Ok(Some((Kind::Stdin, bytes))) if client.sends_input => self.input.push(&bytes),
                 Ok(Some((Kind::StdinEnd, _))) => {
-                    self.input.ends |= self.input.once && client.sends_input;
+                    self.input.closing |= self.input.once && client.sends_input;
                     client.sends_input = false;
                 }
                 Ok(Some((Kind::Size, content))) => {
@@ -197,8 +201,9 @@ impl Attachment {
         }
     }
 
-    /// Copies what the program wrote to everybody. After the program's end also beyond the bound: what is left in its pipes.
-    pub fn output(&mut self, kind: Kind, bytes: &[u8]) {
+    /// Queues output for all clients. The limit is not enforced here, so that the pipes can be
+    /// drained after the exit.
+    pub fn broadcast(&mut self, kind: Kind, bytes: &[u8]) {
         let now = clock::instant();
         for client in &mut self.clients {
             attach_frames::encode(&mut client.outgoing, kind, bytes);
@@ -206,23 +211,23 @@ impl Attachment {
         }
     }
 
-    /// The program has ended, and all its output was copied.
-    pub fn end(&mut self) {
-        self.output(Kind::Ended, &[]);
+    /// Notifies clients of the exit. Call this after the last output.
+    pub fn broadcast_exit(&mut self) {
+        self.broadcast(Kind::Exited, &[]);
     }
 
-    /// Gives clients time to take the rest.
+    /// Gives clients up to `LINGER_SECONDS` to read their queued output.
     pub fn linger(mut self) {
-        let until = clock::instant() + Duration::from_secs(LINGER_SECONDS);
+        let deadline = clock::instant() + Duration::from_secs(LINGER_SECONDS);
         loop {
             let now = clock::instant();
             for client in &mut self.clients {
                 client.write(now);
             }
-            self.clients.retain(|client| !client.gone && !client.outgoing.is_empty());
+            self.clients.retain(|client| !client.disconnected && !client.outgoing.is_empty());
             let mut fds: Vec<_> = self.clients.iter().map(|client| PollFd::new(client.socket.as_fd(), PollFlags::POLLOUT)).collect();
-            let left = until.duration_since(now);
-            if fds.is_empty() || left.is_zero() || poll(&mut fds, milliseconds(left)).is_err() {
+            let remaining = deadline.duration_since(now);
+            if fds.is_empty() || remaining.is_zero() || poll(&mut fds, poll_timeout(remaining)).is_err() {
                 return;
             }
         }
@@ -235,18 +240,18 @@ impl Client {
     }
 
     fn write(&mut self, now: Instant) {
-        while !self.outgoing.is_empty() && !self.gone {
+        while !self.outgoing.is_empty() && !self.disconnected {
             match self.socket.write(&self.outgoing) {
                 Ok(count) => {
                     self.outgoing.drain(..count);
-                    self.stalled = None;
+                    self.stalled_since = None;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.stalled.get_or_insert(now);
+                    self.stalled_since.get_or_insert(now);
                     return;
                 }
-                // Its last input may still lie in the socket: it is gone when that has been read.
+                // Keep the client until its remaining input has been read.
                 Err(_) => self.outgoing.clear(),
             }
         }
@@ -254,39 +259,39 @@ impl Client {
 }
 
 impl Input {
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         self.pending.len() < QUEUED_INPUT_BYTES
     }
 
     fn push(&mut self, bytes: &[u8]) {
-        if self.to.is_some() && !self.ends {
+        if self.writer.is_some() && !self.closing {
             self.pending.extend_from_slice(bytes);
         }
     }
 
     fn write(&mut self) {
-        while let Some(to) = &mut self.to {
+        while let Some(writer) = &mut self.writer {
             if self.pending.is_empty() {
-                if self.ends {
-                    self.to = None;
+                if self.closing {
+                    self.writer = None;
                 }
                 return;
             }
-            match to.write(&self.pending) {
+            match writer.write(&self.pending) {
                 Ok(count) => drop(self.pending.drain(..count)),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // Nobody reads it any more.
-                Err(_) => self.to = None,
+                // The container closed its stdin.
+                Err(_) => self.writer = None,
             }
         }
         self.pending.clear();
     }
 }
 
-/// How long to wait for this duration to be over.
-pub fn milliseconds(duration: Duration) -> PollTimeout {
-    // One more: a wait that ends early would be made again.
-    let whole = duration.as_millis().min(u128::from(u16::MAX) - 1) as u16 + 1;
-    PollTimeout::from(whole)
+/// Converts a duration to a poll timeout.
+pub fn poll_timeout(duration: Duration) -> PollTimeout {
+    // Round up to avoid waking early and polling again.
+    let millis = duration.as_millis().min(u128::from(u16::MAX) - 1) as u16 + 1;
+    PollTimeout::from(millis)
 }

@@ -1,7 +1,7 @@
-//! The CRI log format: `TIME STREAM F|P LINE`, as the kubelet and `kubectl logs` read it.
+//! Writes container output in the CRI log format, `TIME STREAM F|P LINE`.
 //!
-//! In: bytes as the container wrote them. Out: one record per line, in the order read; long lines in parts marked `P`.
-//! Never: holds back a whole line, changes a byte of it, or loses an unfinished last one; a record in two files.
+//! Each line becomes one record, with its bytes unchanged. Long and unterminated lines produce
+//! partial (`P`) records. A record never spans two files.
 
 use std::{
     fs::{File, OpenOptions},
@@ -24,27 +24,35 @@ pub struct LogFile {
     buffer: Vec<u8>,
     /// Bytes in the file.
     size: u64,
-    /// The file ends within a record, and the buffer begins with its rest.
+    /// The file ends mid-record, and the buffer starts with the remainder.
     is_torn: bool,
     max_bytes: u64,
-    /// After a rotation that failed: not again before this size.
-    not_before: u64,
-    /// Of the last record.
-    last: Timestamp,
+    /// The size at which a failed rotation is retried.
+    retry_rotation_at: u64,
+    /// The timestamp of the previous record.
+    last_timestamp: Timestamp,
 }
 
 /// RFC 3339 with all nine digits.
-static TIME: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
-/// Further back than this, the clock was set.
-const CLOCK_SET: SignedDuration = SignedDuration::from_secs(1);
+static TIMESTAMP_FORMAT: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
+/// A larger backward jump is treated as a clock adjustment.
+const CLOCK_STEP_THRESHOLD: SignedDuration = SignedDuration::from_secs(1);
 
-/// Makes the file if it is not there.
+/// Opens a log for appending, creating it if needed.
+///
+/// # Errors
+///
+/// Fails if the file cannot be opened.
 pub fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
 impl LogFile {
-    /// Opens for appending; the directory exists.
+    /// Opens a log in an existing directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         Self::open_with(path, MAX_FILE_BYTES)
     }
@@ -53,23 +61,27 @@ impl LogFile {
         let file = append_to(path)?;
         let size = file.metadata()?.len();
         let buffer = Vec::with_capacity(2 * MAX_RECORD_BYTES);
-        Ok(LogFile { path: path.to_owned(), file, buffer, size, is_torn: false, max_bytes, not_before: 0, last: Timestamp::MIN })
+        Ok(LogFile { path: path.to_owned(), file, buffer, size, is_torn: false, max_bytes, retry_rotation_at: 0, last_timestamp: Timestamp::MIN })
     }
 
-    /// Writes what `push` and `finish` have put together. What the disk refuses is lost, but in whole records: the next one
-    /// would be glued to half of one.
+    /// Writes the buffered records, rotating first if needed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the write fails. Buffered records are then dropped, except for the remainder of a
+    /// partly written one.
     pub fn flush(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let after = self.size + self.buffer.len() as u64;
-        if self.size > 0 && !self.is_torn && after > self.max_bytes && after > self.not_before {
+        let new_size = self.size + self.buffer.len() as u64;
+        if self.size > 0 && !self.is_torn && new_size > self.max_bytes && new_size > self.retry_rotation_at {
             match rotate(&self.path) {
-                Ok(file) => (self.file, self.size, self.not_before) = (file, 0, 0),
-                // Better one file that is too long than output that is lost.
+                Ok(file) => (self.file, self.size, self.retry_rotation_at) = (file, 0, 0),
+                // An oversized file is better than lost output.
                 Err(error) => {
-                    self.not_before = after + self.max_bytes / 10;
-                    crate::shim::tell(format_args!("shim: rotate the log: {error}"));
+                    self.retry_rotation_at = new_size + self.max_bytes / 10;
+                    crate::shim::log_line(format_args!("shim: failed to rotate the log: {error}"));
                 }
             }
         }
@@ -90,13 +102,13 @@ impl LogFile {
         Ok(())
     }
 
-    /// Lines that were read at once have times of their own all the same: there are readers who take those with equal times for parts of
-    /// one.
+    /// Buffers a record. Timestamps are made unique, because some readers merge records that have
+    /// the same one.
     fn record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
-        let after = self.last.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
-        self.last = if now < after && after.duration_since(now) < CLOCK_SET { after } else { now };
+        let next = self.last_timestamp.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
+        self.last_timestamp = if now < next && next.duration_since(now) < CLOCK_STEP_THRESHOLD { next } else { now };
         // Writing to a Vec cannot fail.
-        let _ = TIME.print_timestamp(&self.last, &mut self.buffer);
+        let _ = TIMESTAMP_FORMAT.print_timestamp(&self.last_timestamp, &mut self.buffer);
         for text in [" ", stream, if complete { " F " } else { " P " }] {
             self.buffer.extend_from_slice(text.as_bytes());
         }
@@ -112,15 +124,16 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// `name`: `stdout` or `stderr`.
+    /// Creates a stream named `stdout` or `stderr`.
     pub fn new(name: &'static str) -> Self {
         Stream { name, pending: Vec::new() }
     }
 
-    /// Takes bytes that were read at `now`.
+    /// Splits bytes read at `now` into records.
     pub fn push(&mut self, log: &mut LogFile, now: Timestamp, mut bytes: &[u8]) {
         while let Some(first) = bytes.first() {
-            // Decided only when the next byte is known: a line of exactly the limit is a whole one.
+            // Wait for the next byte before splitting, so that a line of exactly the limit stays
+            // whole.
             if self.pending.len() == MAX_RECORD_BYTES && *first != b'\n' {
                 log.record(now, self.name, false, &self.pending);
                 self.pending.clear();
@@ -134,15 +147,15 @@ impl Stream {
                     bytes = &bytes[end + 1..];
                 }
                 None => {
-                    let taken = window.len().min(MAX_RECORD_BYTES - self.pending.len());
-                    self.pending.extend_from_slice(&window[..taken]);
-                    bytes = &bytes[taken..];
+                    let count = window.len().min(MAX_RECORD_BYTES - self.pending.len());
+                    self.pending.extend_from_slice(&window[..count]);
+                    bytes = &bytes[count..];
                 }
             }
         }
     }
 
-    /// The stream has ended. An unfinished last line stays so: readers give it out as it was printed, without a line feed.
+    /// Writes an unterminated last line as a partial record, so that readers add no newline.
     pub fn finish(&mut self, log: &mut LogFile, now: Timestamp) {
         if !self.pending.is_empty() {
             log.record(now, self.name, false, &self.pending);
@@ -157,7 +170,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn written(chunks: &[&[u8]]) -> Vec<(char, usize)> {
+    fn write_chunks(chunks: &[&[u8]]) -> Vec<(char, usize)> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut log = LogFile::open(&path).unwrap();
@@ -170,14 +183,14 @@ mod tests {
         log.flush().unwrap();
         let text = std::fs::read_to_string(path).unwrap();
         let records = text.lines().enumerate().map(|(number, line)| {
-            let rest = line.strip_prefix(&format!("1970-01-01T00:00:00.{number:09}Z stdout ")).expect("a time of its own");
+            let rest = line.strip_prefix(&format!("1970-01-01T00:00:00.{number:09}Z stdout ")).expect("timestamps should be unique");
             (rest.chars().next().unwrap(), rest.len() - 2)
         });
         records.collect()
     }
 
     #[test]
-    fn full_files_get_numbers_and_the_oldest_go() {
+    fn rotates_and_deletes_oldest_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut stream = Stream::new("stdout");
@@ -187,7 +200,7 @@ mod tests {
             stream.push(&mut log, Timestamp::UNIX_EPOCH, line(number).as_bytes());
             log.flush().unwrap();
             if number == 30 {
-                // Another shim's turn does not begin anew.
+                // Reopening continues the numbering.
                 log = LogFile::open_with(&path, 200).unwrap();
             }
         }
@@ -205,9 +218,9 @@ mod tests {
         assert_eq!(text, (60 - kept..60).map(line).collect::<String>());
     }
 
-    /// A socket that nobody reads stands for the disk.
+    /// An unread socket simulates a full disk.
     #[test]
-    fn a_full_disk_tears_no_record() {
+    fn full_disk_does_not_tear_records() {
         use std::{io::Read, os::fd::OwnedFd};
         let directory = tempfile::tempdir().unwrap();
         let (disk, mut content) = std::os::unix::net::UnixStream::pair().unwrap();
@@ -229,16 +242,16 @@ mod tests {
     }
 
     #[test]
-    fn times_go_on_unless_the_clock_is_set() {
+    fn timestamps_increase_unless_clock_steps() {
         let directory = tempfile::tempdir().unwrap();
         let mut log = LogFile::open(&directory.path().join("0.log")).unwrap();
-        let at = |nanoseconds| Timestamp::from_nanosecond(nanoseconds).unwrap();
-        let mut shown = Vec::new();
+        let timestamp = |nanoseconds| Timestamp::from_nanosecond(nanoseconds).unwrap();
+        let mut timestamps = Vec::new();
         for now in [10_000_000_000, 10_000_000_000, 9_999_999_999, 10_000_000_007, 5_000_000_000] {
-            log.record(at(now), "stdout", true, b"");
-            shown.push(log.last.as_nanosecond());
+            log.record(timestamp(now), "stdout", true, b"");
+            timestamps.push(log.last_timestamp.as_nanosecond());
         }
-        assert_eq!(shown, [10_000_000_000, 10_000_000_001, 10_000_000_002, 10_000_000_007, 5_000_000_000]);
+        assert_eq!(timestamps, [10_000_000_000, 10_000_000_001, 10_000_000_002, 10_000_000_007, 5_000_000_000]);
     }
 
     #[test]
@@ -261,7 +274,7 @@ mod tests {
             (&[&full], &[('P', M)]),
         ];
         for (chunks, expected) in rows {
-            assert_eq!(written(chunks), *expected);
+            assert_eq!(write_chunks(chunks), *expected);
         }
     }
 }

@@ -1,6 +1,4 @@
-//! Standard input, output and error of a container's first process: pipes, or a terminal.
-//!
-//! In: what the container asks for. Out: the shim's ends and the process's. Never: an end of the one in the hands of the other.
+//! The stdio of a container process: pipes or a PTY, split into the shim's ends and the child's.
 
 pub(super) mod attach;
 pub(crate) mod log;
@@ -23,114 +21,139 @@ use crate::{ContainerSpec, Error, attach_frames::Kind, error::Context as _};
 /// Device number of /dev/null.
 const NULL: (u64, u64) = (1, 3);
 
-/// The process's ends.
-pub enum Far {
-    /// Without standard input it reads from the container's `/dev/null`.
+/// The child's ends.
+pub enum ChildStdio {
+    /// Without `stdin`, the child reads from the container's `/dev/null`.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
-    /// Made by the process itself in its own root; its other end goes to the shim through this.
+    /// The child allocates a PTY in its rootfs and sends the master over this socket.
     Terminal(UnixStream),
 }
 
 /// The shim's ends.
-pub enum Near {
+pub enum ShimStdio {
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
-    Terminal { reads_input: bool, from: UnixStream },
+    Terminal { reads_input: bool, socket: UnixStream },
 }
 
-/// The shim's ends as files that do not block.
-pub struct Connected {
+/// The shim's ends as non-blocking files.
+pub struct ConnectedStdio {
     pub input: Option<File>,
-    /// With the kind that attached clients get it as.
+    /// Each output and its frame kind for attached clients.
     pub outputs: Vec<(File, Kind)>,
     pub terminal: Option<File>,
 }
 
-/// Both ends.
-pub fn pair(spec: &ContainerSpec) -> Result<(Near, Far), Error> {
-    let step = || "make a pipe".into();
+/// Creates the shim's and the child's ends.
+///
+/// # Errors
+///
+/// Fails if a pipe or socket cannot be created.
+pub fn pair(spec: &ContainerSpec) -> Result<(ShimStdio, ChildStdio), Error> {
+    let step = || "create a pipe".into();
     if spec.tty {
-        let (near, far) = UnixStream::pair().context(step)?;
-        return Ok((Near::Terminal { reads_input: spec.stdin, from: near }, Far::Terminal(far)));
+        let (shim_end, child_end) = UnixStream::pair().context(step)?;
+        return Ok((ShimStdio::Terminal { reads_input: spec.stdin, socket: shim_end }, ChildStdio::Terminal(child_end)));
     }
     let pipe = || nix::unistd::pipe2(OFlag::O_CLOEXEC).context(step);
     let (stdin_end, stdin) = if spec.stdin { pipe().map(|(read, write)| (Some(read), Some(write)))? } else { (None, None) };
     let (stdout, stdout_end) = pipe()?;
     let (stderr, stderr_end) = pipe()?;
-    Ok((Near::Pipes { stdin, stdout, stderr }, Far::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end }))
+    Ok((ShimStdio::Pipes { stdin, stdout, stderr }, ChildStdio::Pipes { stdin: stdin_end, stdout: stdout_end, stderr: stderr_end }))
 }
 
-impl Far {
-    /// In the process, when it is in its root: puts them in place.
-    pub fn install(&self) -> Result<Installed, Error> {
+impl ChildStdio {
+    /// Installs the child's stdio. Call this after entering the rootfs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the PTY cannot be allocated or `dup2` fails.
+    pub fn install(&self) -> Result<InstalledStdio, Error> {
         match self {
-            Far::Pipes { stdin, stdout, stderr } => Installed::pipes(stdin.as_ref(), stdout, stderr),
-            Far::Terminal(shim) => Installed::terminal(shim),
+            ChildStdio::Pipes { stdin, stdout, stderr } => InstalledStdio::pipes(stdin.as_ref(), stdout, stderr),
+            ChildStdio::Terminal(shim) => InstalledStdio::terminal(shim),
         }
     }
 }
 
-/// The standard streams of this process, which is in a container's root.
-pub struct Installed {
-    /// Otherwise its input is `/dev/null`.
-    own_input: bool,
+/// The installed stdio of a process inside the container's rootfs.
+pub struct InstalledStdio {
+    /// False if stdin is `/dev/null`.
+    has_stdin: bool,
 }
 
-impl Installed {
+impl InstalledStdio {
+    /// Installs pipes as stdio.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an fd cannot be opened or duplicated.
     pub fn pipes(stdin: Option<&OwnedFd>, stdout: &OwnedFd, stderr: &OwnedFd) -> Result<Self, Error> {
         let step = || "set standard input and output".into();
         match stdin {
-            Some(stdin) => run::replace(stdin, 0).context(step)?,
-            None => run::replace(&nothing_to_read().context(step)?, 0).context(step)?,
+            Some(stdin) => run::redirect_fd(stdin, 0).context(step)?,
+            None => run::redirect_fd(&null_stdin().context(step)?, 0).context(step)?,
         }
-        run::replace(stdout, 1).context(step)?;
-        run::replace(stderr, 2).context(step)?;
-        Ok(Installed { own_input: stdin.is_some() })
+        run::redirect_fd(stdout, 1).context(step)?;
+        run::redirect_fd(stderr, 2).context(step)?;
+        Ok(InstalledStdio { has_stdin: stdin.is_some() })
     }
 
-    /// Makes a terminal, whose other end is sent over `socket`.
+    /// Installs a new PTY as stdio and sends its master over `socket`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the PTY cannot be allocated or sent.
     pub fn terminal(socket: &UnixStream) -> Result<Self, Error> {
-        let (ours, theirs) = terminal::open_controlling()?;
-        control::send_descriptors(socket.as_raw_fd(), &[ours.as_raw_fd()]).context(|| "hand over the terminal".into())?;
-        (0..3).try_for_each(|fd| run::replace(&theirs, fd)).context(|| "connect the terminal".into())?;
-        Ok(Installed { own_input: true })
+        let (master, slave) = terminal::open_controlling()?;
+        control::send_descriptors(socket.as_raw_fd(), &[master.as_raw_fd()]).context(|| "send the PTY master".into())?;
+        (0..3).try_for_each(|fd| run::redirect_fd(&slave, fd)).context(|| "connect the terminal".into())?;
+        Ok(InstalledStdio { has_stdin: true })
     }
 
-    /// Gives them to the program's user: opening `/dev/stdout` checks the pipe's owner.
-    pub fn give_to(&self, uid: u32) -> nix::Result<()> {
-        let first = if self.own_input { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
+    /// Changes the owner of stdio, because opening `/dev/stdout` checks the pipe's owner.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `fchown` fails.
+    pub fn chown(&self, uid: u32) -> nix::Result<()> {
+        let first = if self.has_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
         (first..=libc::STDERR_FILENO).try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), None))
     }
 }
 
-impl Near {
-    /// In the shim, when the program runs and the process's ends are closed here.
-    pub fn connect(self) -> Result<Connected, Error> {
+impl ShimStdio {
+    /// Finishes the shim's side. Call this after the exec, with the child's ends closed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no PTY is received or an fd cannot be configured.
+    pub fn connect(self) -> Result<ConnectedStdio, Error> {
         let step = || "prepare the streams".into();
         match self {
-            Near::Pipes { stdin, stdout, stderr } => {
+            ShimStdio::Pipes { stdin, stdout, stderr } => {
                 for end in stdin.iter().chain([&stdout, &stderr]) {
-                    do_not_block(end.as_fd())?;
+                    set_nonblocking(end.as_fd())?;
                 }
                 let outputs = vec![(File::from(stdout), Kind::Stdout), (File::from(stderr), Kind::Stderr)];
-                Ok(Connected { input: stdin.map(File::from), outputs, terminal: None })
+                Ok(ConnectedStdio { input: stdin.map(File::from), outputs, terminal: None })
             }
-            Near::Terminal { reads_input, from } => {
-                let received = control::receive_descriptors(&from).context(|| "take the terminal".into())?.pop();
-                let ours = File::from(received.ok_or_else(|| Error::Failed("the first process handed over no terminal".into()))?);
-                do_not_block(ours.as_fd())?;
-                Ok(Connected {
-                    input: if reads_input { Some(ours.try_clone().context(step)?) } else { None },
-                    terminal: Some(ours.try_clone().context(step)?),
-                    outputs: vec![(ours, Kind::Stdout)],
+            ShimStdio::Terminal { reads_input, socket } => {
+                let received = control::receive_descriptors(&socket).context(|| "receive the PTY master".into())?.pop();
+                let master = File::from(received.ok_or_else(|| Error::Failed("the init process did not send a PTY".into()))?);
+                set_nonblocking(master.as_fd())?;
+                Ok(ConnectedStdio {
+                    input: if reads_input { Some(master.try_clone().context(step)?) } else { None },
+                    terminal: Some(master.try_clone().context(step)?),
+                    outputs: vec![(master, Kind::Stdout)],
                 })
             }
         }
     }
 }
 
-/// The container's own `/dev/null`, not the machine's. Where a container has put something else there, a pipe that has ended: what this
-/// process opens, it opens with rights that the container has not.
-fn nothing_to_read() -> io::Result<OwnedFd> {
+/// Opens the container's `/dev/null`. If the container has replaced it, returns a pipe at EOF
+/// instead, because this process is still privileged and must not open arbitrary files.
+fn null_stdin() -> io::Result<OwnedFd> {
     match safe_path::open_device("/dev/null", NULL, OFlag::O_RDONLY) {
         Ok(null) => {
             // Programs expect a standard input that blocks.
@@ -141,6 +164,6 @@ fn nothing_to_read() -> io::Result<OwnedFd> {
     }
 }
 
-fn do_not_block(fd: BorrowedFd<'_>) -> Result<(), Error> {
+fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<(), Error> {
     fcntl(fd.as_raw_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map(drop).context(|| "prepare the streams".into())
 }

@@ -1,8 +1,8 @@
-//! The one thread that writes: group commit.
+//! The single writer of the embedded store, which commits transactions in groups.
 //!
-//! In: requests from a bounded queue. Out: one synced SQLite transaction per group, then memory and watchers, then the acknowledgements, in
-//! this order.
-//! Never: shows or acknowledges a strict write before its sync; lets a relaxed write see a revision that a crash could give out again.
+//! Each group is synced in one SQLite transaction, then published to memory and watchers, then
+//! acknowledged. Relaxed writes are published before their sync, but only at durably reserved
+//! revisions, which a crash cannot cause to be reused.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -11,30 +11,32 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::group_commit::GroupCommit;
-use super::staging::{Staged, Staging};
+use super::staging::{StagedGroup, Staging};
 use crate::embedded::group_sizes::GroupSizes;
 use crate::embedded::options::{
-    CHECKPOINT_BYTES, EmbeddedOptions, GROUP_BYTES, GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, RELAXED_UNSYNCED, RESERVED_REVISIONS,
+    CHECKPOINT_BYTES, EmbeddedOptions, MAX_GROUP_BYTES, MAX_GROUP_TRANSACTIONS, RELAXED_SYNC_DELAY, MAX_UNSYNCED_CHANGES, RESERVED_REVISIONS,
 };
-use crate::embedded::outage::{Failing, Outage};
-use crate::embedded::sqlite::checkpoint::Checkpoints;
-use crate::embedded::sqlite::database::{Database, Group};
+use crate::embedded::outage::{FailureFlag, OutageReporter};
+use crate::embedded::sqlite::checkpoint::CheckpointHandle;
+use crate::embedded::sqlite::database::{Database, WriteGroup};
 use crate::error::Error;
-use crate::memory::SharedMemory;
+use crate::memory::SharedCache;
 use crate::model::{Committed, Op, Revision, Transaction};
-use crate::record::Recorded;
+use crate::record::RecordedChange;
 
-/// Needless rows that are collected before a group deletes them.
-const NEEDLESS_ROWS: usize = 512;
-/// Growth of the log per group beside the values: the pages a transaction touches at least.
+/// The number of obsolete rows to accumulate before deleting them.
+const DELETE_BATCH_ROWS: usize = 512;
+/// Estimated WAL growth per group in addition to its values: the minimum pages that a transaction
+/// touches.
 const GROUP_OVERHEAD_BYTES: usize = 16 << 10;
-/// Growth of the log for each row that is deleted: its page is written, and has two or three of them.
+/// Estimated WAL growth per deleted row. Its page is rewritten, and a page holds two or three rows.
 const DELETED_ROW_BYTES: usize = 4 << 10;
-/// Pause before the log is restarted again when a reader was in the way: each try holds up all writes for a moment.
-const LOG_RESTART_PAUSE: Duration = Duration::from_secs(5);
-/// Time without a write before each step that deletes old history or makes the file shorter: who writes one thing after the other does not
-/// wait for one.
-const CHORE_QUIET: Duration = Duration::from_millis(20);
+/// The delay before retrying a WAL restart that a reader blocked. Each attempt briefly stalls all
+/// writes.
+const WAL_RESTART_BACKOFF: Duration = Duration::from_secs(5);
+/// The idle time required before each pruning or vacuum step, so that maintenance does not delay a
+/// sequential writer.
+const MAINTENANCE_IDLE_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
@@ -50,14 +52,14 @@ pub(super) enum Request {
         reply: Reply<()>,
         _slot: OwnedSemaphorePermit,
     },
-    /// Takes no slot: closing never waits behind a full queue of callers.
+    /// Needs no permit, so a full queue cannot block closing.
     Close {
         reply: Reply<()>,
     },
 }
 
 /// A transaction that waits for its acknowledgement.
-struct Commit {
+struct PendingCommit {
     transaction: Transaction,
     reply: Reply<Committed>,
 }
@@ -67,31 +69,31 @@ type Outcomes = Vec<(Reply<Committed>, Result<Committed, Error>)>;
 
 pub(crate) struct Committer {
     database: Database,
-    memory: SharedMemory,
+    memory: SharedCache,
     /// Dropped after the database.
-    checkpoints: Checkpoints,
+    checkpoints: CheckpointHandle,
     options: EmbeddedOptions,
     group_sizes: Arc<GroupSizes>,
-    outage: Outage,
-    /// Durable promise: no revision up to this one is given out again after a crash.
+    outage: OutageReporter,
+    /// Revisions up to this one are durably reserved and are not reused after a crash.
     reserved: Revision,
     next_row: i64,
     /// Relaxed changes that are visible but not yet written.
-    unsynced: Vec<Recorded>,
+    unsynced: Vec<RecordedChange>,
     unsynced_since: Option<Duration>,
-    needless_rows: Vec<i64>,
-    /// Rows were deleted since the file was last found short enough.
+    obsolete_rows: Vec<i64>,
+    /// Set when rows are deleted, and cleared when a vacuum reclaims nothing.
     may_vacuum: bool,
-    log_growth: usize,
-    /// The log is not restarted before.
-    log_restart_at: Duration,
+    wal_growth: usize,
+    /// The earliest time for the next WAL restart.
+    next_wal_restart: Duration,
 }
 
 impl Committer {
     pub(in crate::embedded) fn new(
         database: Database,
-        memory: SharedMemory,
-        checkpoints: Checkpoints,
+        memory: SharedCache,
+        checkpoints: CheckpointHandle,
         options: EmbeddedOptions,
         reserved: Revision,
         next_row: i64,
@@ -103,15 +105,15 @@ impl Committer {
             checkpoints,
             options,
             group_sizes: Arc::default(),
-            outage: Outage::default(),
+            outage: OutageReporter::default(),
             reserved,
             next_row,
             unsynced: Vec::new(),
             unsynced_since: None,
-            needless_rows: Vec::new(),
+            obsolete_rows: Vec::new(),
             may_vacuum: true,
-            log_growth: 0,
-            log_restart_at: Duration::ZERO,
+            wal_growth: 0,
+            next_wal_restart: Duration::ZERO,
         }
     }
 
@@ -119,15 +121,15 @@ impl Committer {
         Arc::clone(&self.group_sizes)
     }
 
-    pub(in crate::embedded) fn failing(&self) -> Failing {
-        self.outage.failing.clone()
+    pub(in crate::embedded) fn failure_flag(&self) -> FailureFlag {
+        self.outage.failure_flag.clone()
     }
 
-    /// Works until told to close, or until every handle is gone.
+    /// Processes requests until the store is closed or all handles are dropped.
     pub(super) fn run(mut self, queue: &Receiver<Request>, mut group_commit: GroupCommit) {
         loop {
             let Ok(request) = self.next_request(queue) else {
-                // No handle is left, so nobody is there to tell.
+                // There is no caller left to receive the error.
                 let _ = self.close();
                 return;
             };
@@ -152,26 +154,27 @@ impl Committer {
                 Some(Request::Commit { .. }) | None => {}
             }
             self.sync_overdue();
-            self.tend_log();
+            self.maintain_wal();
         }
     }
 
-    /// One transaction in the caller's own time; a strict one is synced before it returns, a relaxed one with the next strict one (or when
-    /// overdue).
+    /// Commits on the calling thread. A strict transaction is synced before this returns; a relaxed
+    /// one with the next strict one, or when overdue.
     pub(super) fn commit_now(&mut self, transaction: Transaction) -> Result<Committed, Error> {
-        let (reply, mut answer) = oneshot::channel();
-        self.commit(vec![Commit { transaction, reply }]);
+        let (reply, mut response) = oneshot::channel();
+        self.commit(vec![PendingCommit { transaction, reply }]);
         self.sync_overdue();
-        self.tend_log();
-        answer.try_recv().unwrap_or(Err(Error::Closed))
+        self.maintain_wal();
+        response.try_recv().unwrap_or(Err(Error::Closed))
     }
 
-    /// None: the time for unsynced relaxed writes has come.
+    /// Waits for a request, running maintenance while idle. Returns `None` when relaxed writes are
+    /// due to be synced.
     fn next_request(&mut self, queue: &Receiver<Request>) -> Result<Option<Request>, ()> {
-        while let Some(chore) = self.chore() {
-            match queue.recv_timeout(CHORE_QUIET) {
+        while let Some(task) = self.next_maintenance_task() {
+            match queue.recv_timeout(MAINTENANCE_IDLE_DELAY) {
                 Ok(request) => return Ok(Some(request)),
-                Err(RecvTimeoutError::Timeout) => chore(self),
+                Err(RecvTimeoutError::Timeout) => task(self),
                 Err(RecvTimeoutError::Disconnected) => return Err(()),
             }
         }
@@ -186,27 +189,28 @@ impl Committer {
         }
     }
 
-    /// The next step of what is done while nobody writes.
-    fn chore(&self) -> Option<fn(&mut Self)> {
+    /// Returns the next maintenance step to run while idle, if any.
+    fn next_maintenance_task(&self) -> Option<fn(&mut Self)> {
         let now = self.now();
-        if !self.unsynced.is_empty() || now < self.log_restart_at {
+        if !self.unsynced.is_empty() || now < self.next_wal_restart {
             return None;
         }
-        // Rows that are still to be deleted go with the next write. If there are many, the disk has just refused that.
-        if self.needless_rows.len() < NEEDLESS_ROWS && self.memory.read().has_surplus(&self.options.history(), now) {
-            return Some(Self::forget);
+        // Obsolete rows are deleted with the next write. A full batch here means that the last
+        // write failed.
+        if self.obsolete_rows.len() < DELETE_BATCH_ROWS && self.memory.read().needs_pruning(&self.options.history_limits(), now) {
+            return Some(Self::prune_history);
         }
         self.may_vacuum.then_some(Self::vacuum)
     }
 
-    fn forget(&mut self) {
+    fn prune_history(&mut self) {
         self.evict();
         self.sync_unsynced();
-        self.tend_log();
+        self.maintain_wal();
     }
 
-    /// Takes what is queued, up to a group's limits or to a request of another kind, which is returned.
-    fn collect_group(&mut self, first: Option<Request>, queue: &Receiver<Request>, commits: &mut Vec<Commit>) -> Option<Request> {
+    /// Collects queued commits up to the group limits. Stops at any other request and returns it.
+    fn collect_group(&mut self, first: Option<Request>, queue: &Receiver<Request>, commits: &mut Vec<PendingCommit>) -> Option<Request> {
         if first.is_none() {
             self.sync_unsynced();
         }
@@ -214,27 +218,28 @@ impl Committer {
         let mut next = first;
         loop {
             match next? {
-                // After the disk stood still, all that a controller has tried meanwhile would happen, one Pod many times.
+                // Skip cancelled requests. After a disk stall, all of a controller's retries would
+                // otherwise be applied and create duplicate Pods.
                 Request::Commit { reply, .. } if reply.is_closed() => {}
                 Request::Commit { transaction, reply, .. } => {
                     bytes += transaction_bytes(&transaction);
-                    commits.push(Commit { transaction, reply });
+                    commits.push(PendingCommit { transaction, reply });
                 }
                 other => return Some(other),
             }
-            if commits.len() >= GROUP_TRANSACTIONS || bytes >= GROUP_BYTES {
+            if commits.len() >= MAX_GROUP_TRANSACTIONS || bytes >= MAX_GROUP_BYTES {
                 return None;
             }
             next = queue.try_recv().ok();
         }
     }
 
-    fn commit(&mut self, commits: Vec<Commit>) {
-        let (relaxed, strict): (Vec<Commit>, Vec<Commit>) = commits.into_iter().partition(|commit| commit.transaction.relaxed);
+    fn commit(&mut self, commits: Vec<PendingCommit>) {
+        let (relaxed, strict): (Vec<PendingCommit>, Vec<PendingCommit>) = commits.into_iter().partition(|commit| commit.transaction.relaxed);
         let mut waiting = strict;
         let has_relaxed = !relaxed.is_empty();
         if has_relaxed {
-            if self.may_show_unsynced(&relaxed) {
+            if self.can_publish_unsynced(&relaxed) {
                 self.commit_relaxed(relaxed);
             } else {
                 waiting.splice(0..0, relaxed);
@@ -245,13 +250,13 @@ impl Committer {
         }
     }
 
-    fn may_show_unsynced(&self, relaxed: &[Commit]) -> bool {
+    fn can_publish_unsynced(&self, relaxed: &[PendingCommit]) -> bool {
         let changes: usize = relaxed.iter().map(|commit| commit.transaction.ops.len()).sum();
         let last = self.memory.read().newest() + relaxed.len() as Revision;
-        last <= self.reserved && self.unsynced.len() + changes <= RELAXED_UNSYNCED
+        last <= self.reserved && self.unsynced.len() + changes <= MAX_UNSYNCED_CHANGES
     }
 
-    fn stage(&self, commits: Vec<Commit>) -> (Staged, Outcomes) {
+    fn stage(&self, commits: Vec<PendingCommit>) -> (StagedGroup, Outcomes) {
         let memory = self.memory.read();
         let mut staging = Staging::new(&memory, self.next_row);
         let outcomes = commits
@@ -264,37 +269,37 @@ impl Committer {
         (staging.finish(), outcomes)
     }
 
-    fn commit_relaxed(&mut self, commits: Vec<Commit>) {
+    fn commit_relaxed(&mut self, commits: Vec<PendingCommit>) {
         let (staged, outcomes) = self.stage(commits);
         if !staged.changes.is_empty() {
             self.unsynced.extend(staged.changes.iter().cloned());
             let now = self.now();
             self.unsynced_since.get_or_insert(now);
         }
-        self.show(staged);
+        self.publish(staged);
         acknowledge(outcomes);
     }
 
-    fn commit_synced(&mut self, commits: Vec<Commit>, has_relaxed: bool) {
+    fn commit_synced(&mut self, commits: Vec<PendingCommit>, has_relaxed: bool) {
         self.group_sizes.observe(commits.len());
         let (staged, outcomes) = self.stage(commits);
         let reserve = has_relaxed || !self.unsynced.is_empty();
         match self.write(&staged.changes, staged.revision, reserve) {
             Ok(()) => {
-                self.show(staged);
+                self.publish(staged);
                 acknowledge(outcomes);
             }
-            // Outcomes may rest on changes of this group that now don't exist, so all of it failed.
+            // Any outcome may depend on a discarded change, so fail the whole group.
             Err(error) => {
                 for (reply, _) in outcomes {
-                    // A caller that went away needs no answer.
+                    // The caller may have been cancelled.
                     let _ = reply.send(Err(error.clone()));
                 }
             }
         }
     }
 
-    fn show(&mut self, staged: Staged) {
+    fn publish(&mut self, staged: StagedGroup) {
         self.next_row = staged.next_row;
         if staged.changes.is_empty() {
             return;
@@ -306,45 +311,45 @@ impl Committer {
 
     fn evict(&mut self) {
         let (now, synced) = (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
-        let needless = self.memory.write().evict(&self.options.history(), now, synced);
-        self.needless_rows.extend(needless);
+        let obsolete = self.memory.write().evict(&self.options.history_limits(), now, synced);
+        self.obsolete_rows.extend(obsolete);
     }
 
-    /// Makes `changes` durable together with everything that was shown before.
-    fn write(&mut self, changes: &[Recorded], newest: Revision, reserve: bool) -> Result<(), Error> {
+    /// Makes `changes` durable, together with all relaxed changes published so far.
+    fn write(&mut self, changes: &[RecordedChange], newest: Revision, reserve: bool) -> Result<(), Error> {
         let reserved = (reserve && self.reserved < newest + RESERVED_REVISIONS / 2).then_some(newest + RESERVED_REVISIONS);
-        let delete = self.needless_rows.len() >= NEEDLESS_ROWS;
+        let delete = self.obsolete_rows.len() >= DELETE_BATCH_ROWS;
         self.write_group(changes, delete, reserved)
     }
 
-    fn write_group(&mut self, changes: &[Recorded], delete: bool, reserved: Option<Revision>) -> Result<(), Error> {
+    fn write_group(&mut self, changes: &[RecordedChange], delete: bool, reserved: Option<Revision>) -> Result<(), Error> {
         if delete {
-            // So each page is read and written once: they are more than SQLite's cache holds.
-            self.needless_rows.sort_unstable();
+            // Sort to touch each page once, because the pages do not all fit in SQLite's cache.
+            self.obsolete_rows.sort_unstable();
         }
         let all = || self.unsynced.iter().chain(changes);
-        let group = Group {
+        let group = WriteGroup {
             changes: all().collect(),
-            needless_rows: if delete { &self.needless_rows } else { &[] },
+            obsolete_rows: if delete { &self.obsolete_rows } else { &[] },
             compacted: delete.then(|| self.memory.read().compacted()),
             reserved,
         };
         if group.is_empty() {
             return Ok(());
         }
-        let bytes = all().map(recorded_bytes).sum::<usize>() + group.needless_rows.len() * DELETED_ROW_BYTES;
-        let written = self.database.write(&group);
-        self.outage.tell(&written);
-        // On a full disk the log may be what has no more room, while the database has.
-        if written.is_err() && self.now() >= self.log_restart_at && !self.database.restart_log().unwrap_or(false) {
-            self.log_restart_at = self.now() + LOG_RESTART_PAUSE;
+        let bytes = all().map(recorded_bytes).sum::<usize>() + group.obsolete_rows.len() * DELETED_ROW_BYTES;
+        let result = self.database.write(&group);
+        self.outage.record(&result);
+        // On a full disk, the WAL may be out of space while the database still has free pages.
+        if result.is_err() && self.now() >= self.next_wal_restart && !self.database.restart_wal().unwrap_or(false) {
+            self.next_wal_restart = self.now() + WAL_RESTART_BACKOFF;
         }
-        written?;
-        self.log_growth += bytes + GROUP_OVERHEAD_BYTES;
+        result?;
+        self.wal_growth += bytes + GROUP_OVERHEAD_BYTES;
         self.unsynced.clear();
         self.unsynced_since = None;
         if delete {
-            self.needless_rows = Vec::new();
+            self.obsolete_rows = Vec::new();
             self.may_vacuum = true;
         }
         self.reserved = reserved.unwrap_or(self.reserved);
@@ -360,15 +365,15 @@ impl Committer {
 
     fn sync_unsynced(&mut self) {
         let newest = self.memory.read().newest();
-        // The next try comes as if they had been written just now.
+        // On failure, retry after another full delay.
         if self.write(&[], newest, true).is_err() {
             self.unsynced_since = Some(self.now());
         }
     }
 
     pub(super) fn compact(&mut self, revision: Revision) -> Result<(), Error> {
-        let needless = self.memory.write().compact(revision);
-        self.needless_rows.extend(needless);
+        let obsolete = self.memory.write().compact(revision);
+        self.obsolete_rows.extend(obsolete);
         self.write_group(&[], true, None)
     }
 
@@ -378,48 +383,49 @@ impl Committer {
             memory.close();
             memory.newest()
         };
-        // Nothing beyond `newest` was shown, so the next opening goes on right there.
+        // Nothing after `newest` was published, so release the remaining reservation.
         let outcome = self.write_group(&[], true, Some(newest));
         if let Err(error) = &outcome {
-            tracing::error!(%error, "the last sync failed");
+            tracing::error!(%error, "failed to sync the store while closing");
         }
         outcome
     }
 
-    /// One step. After a fault the next deletion of rows leads to another try.
+    /// Runs one vacuum step. After an error, the next row deletion triggers a retry.
     fn vacuum(&mut self) {
-        let lasting = self.memory.read().lasting_bytes(&self.options.history());
+        let retained_bytes = self.memory.read().projected_bytes(&self.options.history_limits());
         self.may_vacuum = self
             .database
-            .vacuum(lasting as u64)
-            .inspect_err(|error| tracing::warn!(%error, "the store's file stays long"))
+            .vacuum(retained_bytes as u64)
+            .inspect_err(|error| tracing::warn!(%error, "failed to shrink the database file"))
             .unwrap_or(false);
-        // Only this makes the file shorter, and step after step would fill the log, on a disk that may be full.
+        // The file only shrinks on a checkpoint, and repeated steps would grow the WAL on a disk
+        // that may be full.
         if self.may_vacuum {
-            self.restart_log();
+            self.restart_wal();
         } else {
-            self.database.forget_pages();
+            self.database.release_cache();
         }
     }
 
-    fn tend_log(&mut self) {
-        if self.log_growth >= CHECKPOINT_BYTES {
-            self.log_growth = 0;
-            self.checkpoints.nudge();
+    fn maintain_wal(&mut self) {
+        if self.wal_growth >= CHECKPOINT_BYTES {
+            self.wal_growth = 0;
+            self.checkpoints.request();
         }
-        if self.checkpoints.is_log_too_long() {
-            if self.now() >= self.log_restart_at {
-                self.restart_log();
+        if self.checkpoints.is_restart_needed() {
+            if self.now() >= self.next_wal_restart {
+                self.restart_wal();
             }
-            self.checkpoints.go_on();
+            self.checkpoints.resume();
         }
     }
 
-    fn restart_log(&mut self) {
-        let restarted = self.database.restart_log().inspect_err(|error| tracing::warn!(%error, "the write-ahead log stays long"));
+    fn restart_wal(&mut self) {
+        let restarted = self.database.restart_wal().inspect_err(|error| tracing::warn!(%error, "failed to restart the write-ahead log"));
         if !restarted.unwrap_or(false) {
-            // The next checkpoint finds it too long again.
-            self.log_restart_at = self.now() + LOG_RESTART_PAUSE;
+            // The next checkpoint requests another restart.
+            self.next_wal_restart = self.now() + WAL_RESTART_BACKOFF;
         }
     }
 
@@ -430,7 +436,7 @@ impl Committer {
 
 fn acknowledge(outcomes: Outcomes) {
     for (reply, outcome) in outcomes {
-        // A caller that went away needs no answer; its write stays.
+        // The caller may have been cancelled; its write stays committed.
         let _ = reply.send(outcome);
     }
 }
@@ -446,7 +452,7 @@ pub(super) fn transaction_bytes(transaction: &Transaction) -> usize {
         .sum()
 }
 
-fn recorded_bytes(recorded: &Recorded) -> usize {
+fn recorded_bytes(recorded: &RecordedChange) -> usize {
     let change = &recorded.change;
     change.key.len() + change.entry.as_ref().map_or(0, |entry| entry.value.len())
 }

@@ -1,7 +1,7 @@
-//! When the writes that wait get their sync: once there are enough, or a processor has nothing better to do (ADR 0034).
+//! Delays a sync until enough writes are queued, a CPU is idle, or a timeout expires (ADR 0034).
 //!
-//! In: how many wait. Out: the moment at which the committer takes them. Never: a wait for who writes alone, or one without a bound; a lock
-//! that the scout holds: a busy machine may leave it standing anywhere, for long.
+//! A single writer is not delayed. The idle detector holds no locks, because a busy host can
+//! deschedule it at any point for a long time.
 
 use std::io;
 use std::sync::Arc;
@@ -15,116 +15,117 @@ use crate::embedded::options::{MonotonicClock, monotonic_clock};
 
 /// Subtracted from the commit thread's nice value.
 const NICE_DECREMENT: i32 = 10;
-/// Times that the scout offers its processor to others before it takes that for idle. The kernel gives also the lowest priority a turn
-/// every few milliseconds.
-const SCOUT_OFFERS: usize = 16;
+/// How often the detector yields before it reports an idle CPU. The kernel runs even the
+/// lowest-priority thread every few milliseconds.
+const IDLE_YIELDS: usize = 16;
 
-/// The committer's, and for its thread only.
+/// Decides when a group is complete. Used only on the committer thread.
 pub(super) struct GroupCommit {
-    /// How many requests there are. Whoever makes them enough has to unpark the committer.
-    waiting: Box<dyn Fn() -> usize>,
-    enough: Arc<Enough>,
+    /// Returns the number of queued requests. The sender that reaches the threshold must unpark the
+    /// committer.
+    queued: Box<dyn Fn() -> usize>,
+    threshold: Arc<WakeThreshold>,
     target: GroupTarget,
-    scout: Scout,
+    idle_detector: IdleDetector,
     clock: MonotonicClock,
-    /// How many there were the last time.
-    last: usize,
+    last_group_size: usize,
 }
 
-/// How many requests the committer waits for, as those who send them see it.
+/// The queue length at which senders wake the committer.
 #[derive(Default)]
-pub(super) struct Enough(AtomicUsize);
+pub(super) struct WakeThreshold(AtomicUsize);
 
-impl Enough {
-    pub(super) fn are(&self, waiting: usize) -> bool {
-        waiting >= self.0.load(Ordering::Relaxed)
+impl WakeThreshold {
+    pub(super) fn is_reached(&self, queued: usize) -> bool {
+        queued >= self.0.load(Ordering::Relaxed)
     }
 }
 
 impl GroupCommit {
-    /// Makes the calling thread one that gets a processor as soon as it wakes up. A sync wakes it several times, for a few microseconds,
-    /// and each time it would stand behind those who prepare more writes, until they have run out of work.
-    pub(super) fn for_this_thread(waiting: impl Fn() -> usize + 'static, enough: Arc<Enough>) -> Self {
-        let scout = Scout::start(thread::current()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "no thread to look for an idle processor: the store syncs more often");
-            Scout::absent()
+    /// Starts the idle detector and raises the calling thread's priority. A sync wakes the thread
+    /// several times for a few microseconds, and each time it would otherwise queue behind the
+    /// threads that prepare more writes.
+    pub(super) fn for_this_thread(queued: impl Fn() -> usize + 'static, threshold: Arc<WakeThreshold>) -> Self {
+        let idle_detector = IdleDetector::start(thread::current()).unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to start the idle CPU detector; the store will sync more often");
+            IdleDetector::disabled()
         });
         // On Linux this affects only the calling thread. Best effort: it requires CAP_SYS_NICE.
         let _ = rustix::process::nice(-NICE_DECREMENT);
-        GroupCommit { waiting: Box::new(waiting), enough, target: GroupTarget::default(), scout, clock: monotonic_clock(), last: 0 }
+        GroupCommit { queued: Box::new(queued), threshold, target: GroupTarget::default(), idle_detector, clock: monotonic_clock(), last_group_size: 0 }
     }
 
-    /// For who has just taken the first request of a group.
+    /// Waits for the group to fill. Call it after receiving the group's first request.
     pub(super) fn wait(&mut self) {
-        let (enough, patience) = self.target.next();
-        self.enough.0.store(enough, Ordering::Relaxed);
-        let is_short = || (self.waiting)() < enough;
-        let is_alone = self.last.max((self.waiting)()) <= 1;
-        if !is_alone && is_short() {
-            self.scout.send();
-            let end = (self.clock)() + patience;
-            while let Some(rest) = end.checked_sub((self.clock)()).filter(|_| is_short() && self.scout.is_away()) {
-                thread::park_timeout(rest);
+        let (threshold, timeout) = self.target.next();
+        self.threshold.0.store(threshold, Ordering::Relaxed);
+        let is_below_threshold = || (self.queued)() < threshold;
+        let is_single_writer = self.last_group_size.max((self.queued)()) <= 1;
+        if !is_single_writer && is_below_threshold() {
+            self.idle_detector.arm();
+            let deadline = (self.clock)() + timeout;
+            while let Some(remaining) = deadline.checked_sub((self.clock)()).filter(|_| is_below_threshold() && self.idle_detector.is_armed()) {
+                thread::park_timeout(remaining);
             }
         }
-        self.last = (self.waiting)();
-        self.target.observe(self.last);
+        self.last_group_size = (self.queued)();
+        self.target.observe(self.last_group_size);
     }
 }
 
-/// A thread that runs only where nothing else wants to, and says so.
-struct Scout {
-    /// None: it is back at once.
+/// A `SCHED_IDLE` thread that wakes the committer when a CPU has no other work.
+struct IdleDetector {
+    /// `None` if disabled, in which case a CPU always counts as idle.
     thread: Option<Thread>,
-    errand: Arc<Errand>,
+    state: Arc<DetectorState>,
 }
 
 #[derive(Default)]
-struct Errand {
-    is_open: AtomicBool,
-    is_last: AtomicBool,
+struct DetectorState {
+    armed: AtomicBool,
+    shutdown: AtomicBool,
 }
 
-impl Scout {
-    fn start(sender: Thread) -> io::Result<Self> {
-        let errand = Arc::<Errand>::default();
-        let own = Arc::clone(&errand);
+impl IdleDetector {
+    fn start(committer: Thread) -> io::Result<Self> {
+        let state = Arc::<DetectorState>::default();
+        let shared = Arc::clone(&state);
         let thread = thread::Builder::new().name("store-scout".into()).spawn(move || {
             // If this fails, the thread reports an idle CPU too early and groups get smaller.
             let policy = ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle);
             let _ = set_thread_priority_and_policy(thread_native_id(), ThreadPriority::Min, policy);
-            while !own.is_last.load(Ordering::Acquire) {
+            while !shared.shutdown.load(Ordering::Acquire) {
                 thread::park();
-                (0..SCOUT_OFFERS).for_each(|_| thread::yield_now());
-                if own.is_open.swap(false, Ordering::AcqRel) {
-                    sender.unpark();
+                (0..IDLE_YIELDS).for_each(|_| thread::yield_now());
+                if shared.armed.swap(false, Ordering::AcqRel) {
+                    committer.unpark();
                 }
             }
         })?;
-        Ok(Scout { thread: Some(thread.thread().clone()), errand })
+        Ok(IdleDetector { thread: Some(thread.thread().clone()), state })
     }
 
-    fn absent() -> Self {
-        Scout { thread: None, errand: Arc::default() }
+    fn disabled() -> Self {
+        IdleDetector { thread: None, state: Arc::default() }
     }
 
-    fn send(&self) {
+    fn arm(&self) {
         if let Some(thread) = &self.thread {
-            self.errand.is_open.store(true, Ordering::Release);
+            self.state.armed.store(true, Ordering::Release);
             thread.unpark();
         }
     }
 
-    fn is_away(&self) -> bool {
-        self.errand.is_open.load(Ordering::Acquire)
+    fn is_armed(&self) -> bool {
+        self.state.armed.load(Ordering::Acquire)
     }
 }
 
-impl Drop for Scout {
-    /// Does not wait for it.
+impl Drop for IdleDetector {
+    /// Signals the thread to exit without joining it.
     fn drop(&mut self) {
-        self.errand.is_last.store(true, Ordering::Release);
-        self.send();
+        self.state.shutdown.store(true, Ordering::Release);
+        self.arm();
     }
 }
 
@@ -136,44 +137,45 @@ mod tests {
     use super::*;
     use crate::embedded::options::{SMALL_GROUP_TIMEOUT, SMALL_GROUP_TRANSACTIONS};
 
-    /// Out: how often it has looked at the clock, each time `step` later. One more request has come by then, and no processor is ever idle.
-    fn looks(last: usize, waiting: usize, step: Duration) -> usize {
-        let (steps, waiting) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicUsize::new(waiting)));
-        let (looks, coming) = (Arc::clone(&steps), Arc::clone(&waiting));
+    /// Returns how often `wait` reads the clock when no CPU is idle. Each read advances time by
+    /// `step` and queues one more request.
+    fn count_clock_reads(last_group_size: usize, queued: usize, step: Duration) -> usize {
+        let (steps, queued) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicUsize::new(queued)));
+        let (reads, arrivals) = (Arc::clone(&steps), Arc::clone(&queued));
         let clock = Arc::new(move || {
-            coming.fetch_add(1, Ordering::Relaxed);
+            arrivals.fetch_add(1, Ordering::Relaxed);
             thread::current().unpark();
             step * steps.fetch_add(1, Ordering::Relaxed)
         });
-        let scout = Scout { thread: Some(thread::current()), errand: Arc::default() };
-        let waiting = Box::new(move || waiting.load(Ordering::Relaxed));
-        GroupCommit { waiting, enough: Arc::default(), target: GroupTarget::default(), scout, clock, last }.wait();
-        looks.load(Ordering::Relaxed) as usize
+        let idle_detector = IdleDetector { thread: Some(thread::current()), state: Arc::default() };
+        let queued = Box::new(move || queued.load(Ordering::Relaxed));
+        GroupCommit { queued, threshold: Arc::default(), target: GroupTarget::default(), idle_detector, clock, last_group_size }.wait();
+        reads.load(Ordering::Relaxed) as usize
     }
 
     #[test]
-    fn on_a_busy_machine_writes_wait_for_company_but_not_for_ever() {
-        let (enough, soon) = (SMALL_GROUP_TRANSACTIONS, Duration::ZERO);
+    fn busy_host_waits_for_threshold_or_timeout() {
+        let (threshold, no_delay) = (SMALL_GROUP_TRANSACTIONS, Duration::ZERO);
         let rows = [
-            ("who writes alone", looks(1, 1, soon), 0),
-            ("the first of a crowd", looks(2, 1, soon), enough - 1),
-            ("a few", looks(0, 2, soon), enough - 2),
-            ("enough", looks(enough, enough, soon), 0),
-            ("until their time is past", looks(2, 2, SMALL_GROUP_TIMEOUT / 4), 6),
+            ("single writer", count_clock_reads(1, 1, no_delay), 0),
+            ("first write of a burst", count_clock_reads(2, 1, no_delay), threshold - 1),
+            ("below the threshold", count_clock_reads(0, 2, no_delay), threshold - 2),
+            ("at the threshold", count_clock_reads(threshold, threshold, no_delay), 0),
+            ("timeout", count_clock_reads(2, 2, SMALL_GROUP_TIMEOUT / 4), 6),
         ];
-        for (who, looks, expected) in rows {
-            assert_eq!(looks, expected, "{who}");
+        for (case, reads, expected) in rows {
+            assert_eq!(reads, expected, "{case}");
         }
     }
 
     #[test]
-    fn a_few_wait_only_until_the_scout_is_back() {
-        for scout in [Scout::start(thread::current()).expect("a thread"), Scout::absent()] {
+    fn idle_cpu_ends_the_wait() {
+        for idle_detector in [IdleDetector::start(thread::current()).expect("failed to spawn the detector"), IdleDetector::disabled()] {
             let clock = Arc::new(|| Duration::ZERO);
             let mut group_commit =
-                GroupCommit { waiting: Box::new(|| 2), enough: Arc::default(), target: GroupTarget::default(), scout, clock, last: 0 };
+                GroupCommit { queued: Box::new(|| 2), threshold: Arc::default(), target: GroupTarget::default(), idle_detector, clock, last_group_size: 0 };
             (0..3).for_each(|_| group_commit.wait());
-            assert!(!group_commit.scout.is_away());
+            assert!(!group_commit.idle_detector.is_armed());
         }
     }
 }

@@ -1,10 +1,8 @@
-//! How many writes the next sync waits for (ADR 0034).
+//! Adapts the target size of a group commit to the number of concurrent writers (ADR 0034).
 //!
-//! In: the size of each group. Out: a number and a time. Never: a long wait where few write; a clock.
-//!
-//! Writers that are answered together go on together through the same code, which is then in the processor's caches. So on a full machine
-//! large groups save more than syncs. But who waits for more writers than there are leaves the processors without work, and how many there
-//! are shows only by trying.
+//! Writers that are acknowledged together run the same code while it is in the CPU caches, so on a
+//! saturated host large groups save more than just syncs. Waiting for more writers than exist
+//! leaves CPUs idle, though, so large groups are tried periodically and kept only while they fill.
 
 use std::time::Duration;
 
@@ -15,19 +13,19 @@ use crate::embedded::options::{
 
 #[derive(Debug, Default)]
 pub(super) struct GroupTarget {
-    /// Syncs that are still to wait for a large group.
+    /// The remaining syncs that target a large group.
     large_syncs: usize,
-    /// Since the last trial.
+    /// Full small groups since the last trial.
     full_small_groups: usize,
 }
 
 impl GroupTarget {
-    /// So many transactions, or fewer after so long.
+    /// Returns the target size of the next group and the maximum time to wait for it.
     pub(super) fn next(&self) -> (usize, Duration) {
         if self.large_syncs > 0 { (LARGE_GROUP_TRANSACTIONS, LARGE_GROUP_TIMEOUT) } else { (SMALL_GROUP_TRANSACTIONS, SMALL_GROUP_TIMEOUT) }
     }
 
-    /// So many have come.
+    /// Records the actual size of a group.
     pub(super) fn observe(&mut self, transactions: usize) {
         if transactions >= MANY_WRITERS {
             self.large_syncs = LARGE_GROUP_SYNCS;
@@ -46,22 +44,22 @@ impl GroupTarget {
 mod tests {
     use super::*;
 
-    /// Out: how many of the syncs waited for a large group, while so many wrote again as soon as they were answered.
-    fn large_of(syncs: usize, target: &mut GroupTarget, writers: usize) -> usize {
+    /// Returns how many of `syncs` target a large group with `writers` closed-loop writers.
+    fn count_large_syncs(syncs: usize, target: &mut GroupTarget, writers: usize) -> usize {
         let is_large = |_: &usize| {
-            let (wanted, _) = target.next();
-            target.observe(wanted.min(writers));
-            wanted == LARGE_GROUP_TRANSACTIONS
+            let (size, _) = target.next();
+            target.observe(size.min(writers));
+            size == LARGE_GROUP_TRANSACTIONS
         };
         (0..syncs).filter(is_large).count()
     }
 
     #[test]
-    fn large_groups_are_waited_for_as_long_as_many_write() {
+    fn targets_large_groups_only_with_many_writers() {
         let (syncs, target) = (10 * (SMALL_GROUPS_BETWEEN_TRIALS + TRIAL_SYNCS), &mut GroupTarget::default());
-        assert_eq!(large_of(syncs, target, SMALL_GROUP_TRANSACTIONS - 1), 0, "a few writers");
-        assert_eq!(large_of(syncs, target, MANY_WRITERS - 1), 10 * TRIAL_SYNCS, "some: a trial now and then");
-        assert_eq!(large_of(syncs, target, MANY_WRITERS), syncs - SMALL_GROUPS_BETWEEN_TRIALS, "many: all from the first trial on");
-        assert_eq!(large_of(syncs, target, 2), LARGE_GROUP_SYNCS, "a few again");
+        assert_eq!(count_large_syncs(syncs, target, SMALL_GROUP_TRANSACTIONS - 1), 0, "a few writers");
+        assert_eq!(count_large_syncs(syncs, target, MANY_WRITERS - 1), 10 * TRIAL_SYNCS, "moderate load: periodic trials");
+        assert_eq!(count_large_syncs(syncs, target, MANY_WRITERS), syncs - SMALL_GROUPS_BETWEEN_TRIALS, "many writers: large groups after the first trial");
+        assert_eq!(count_large_syncs(syncs, target, 2), LARGE_GROUP_SYNCS, "back to a few writers");
     }
 }

@@ -1,7 +1,6 @@
-//! The way from a caller to the committer: through a queue to its thread, or (for simulations) right in the caller.
+//! Passes requests to the committer, through a bounded queue or inline for simulations.
 //!
-//! In: transactions, compactions, the wish to close. Out: the committer's answers. Never: an unbounded queue; a committer that outlives the
-//! store unsynced.
+//! Dropping the commit path syncs and closes the committer.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::JoinHandle;
@@ -9,14 +8,14 @@ use std::thread::JoinHandle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::committer::{Committer, Reply, Request, transaction_bytes};
-use super::group_commit::{Enough, GroupCommit};
-use crate::embedded::options::{CommitMode, QUEUED_REQUESTS, SLOT_BYTES};
+use super::group_commit::{WakeThreshold, GroupCommit};
+use crate::embedded::options::{CommitMode, MAX_QUEUED_REQUESTS, SLOT_BYTES};
 use crate::error::Error;
 use crate::model::{Committed, Revision, Transaction};
 
 pub(crate) enum CommitPath {
     Thread(CommitterThread),
-    /// None once it is closed.
+    /// `None` after closing.
     Caller(Mutex<Option<Box<Committer>>>),
 }
 
@@ -24,52 +23,52 @@ pub(crate) struct CommitterThread {
     requests: mpsc::Sender<Request>,
     /// Bounds the queue: a request holds a slot until the committer takes it.
     slots: Arc<Semaphore>,
-    enough: Arc<Enough>,
+    threshold: Arc<WakeThreshold>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl CommitterThread {
     fn start(committer: Committer) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel();
-        let slots = Arc::new(Semaphore::new(QUEUED_REQUESTS));
-        let enough = Arc::<Enough>::default();
-        let (counted, told) = (Arc::clone(&slots), Arc::clone(&enough));
+        let slots = Arc::new(Semaphore::new(MAX_QUEUED_REQUESTS));
+        let threshold = Arc::<WakeThreshold>::default();
+        let (thread_slots, thread_threshold) = (Arc::clone(&slots), Arc::clone(&threshold));
         let thread = std::thread::Builder::new()
             .name("store-committer".into())
-            .spawn(move || committer.run(&queue, GroupCommit::for_this_thread(move || waiting(&counted), told)))
+            .spawn(move || committer.run(&queue, GroupCommit::for_this_thread(move || queue_length(&thread_slots), thread_threshold)))
             .map_err(|cause| Error::backend("start the committer", cause))?;
-        Ok(CommitterThread { requests, slots, enough, thread: Some(thread) })
+        Ok(CommitterThread { requests, slots, threshold, thread: Some(thread) })
     }
 
     async fn submit<T>(&self, bytes: usize, request: impl FnOnce(Reply<T>, OwnedSemaphorePermit) -> Request) -> Result<T, Error> {
-        let slots = (1 + bytes / SLOT_BYTES).min(QUEUED_REQUESTS) as u32;
+        let slots = (1 + bytes / SLOT_BYTES).min(MAX_QUEUED_REQUESTS) as u32;
         let slot = Arc::clone(&self.slots).acquire_many_owned(slots).await.map_err(|_| Error::Closed)?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.requests.send(request(reply, slot)).map_err(|_| Error::Closed)?;
-        if let Some(committer) = self.thread.as_ref().filter(|_| self.enough.are(waiting(&self.slots))) {
+        if let Some(committer) = self.thread.as_ref().filter(|_| self.threshold.is_reached(queue_length(&self.slots))) {
             committer.thread().unpark();
         }
-        answer.await.map_err(|_| Error::Closed)?
+        response.await.map_err(|_| Error::Closed)?
     }
 
     async fn close(&self) -> Result<(), Error> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         if self.requests.send(Request::Close { reply }).is_err() {
             return Ok(());
         }
-        // A committer that ended before it saw the request had been closed already.
-        answer.await.unwrap_or(Ok(()))
+        // If the committer exited without replying, it was already closed.
+        response.await.unwrap_or(Ok(()))
     }
 }
 
-fn waiting(slots: &Semaphore) -> usize {
-    QUEUED_REQUESTS - slots.available_permits()
+fn queue_length(slots: &Semaphore) -> usize {
+    MAX_QUEUED_REQUESTS - slots.available_permits()
 }
 
 impl Drop for CommitterThread {
     fn drop(&mut self) {
-        let (reply, _answer) = oneshot::channel();
-        // A failed send means that the committer has ended; nothing is left to sync.
+        let (reply, _response) = oneshot::channel();
+        // If the send fails, the committer has exited and there is nothing to sync.
         let _ = self.requests.send(Request::Close { reply });
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -125,7 +124,7 @@ impl CommitPath {
 impl Drop for CommitPath {
     fn drop(&mut self) {
         if let Err(error) = self.close_caller() {
-            tracing::error!(%error, "the store was not closed in good order");
+            tracing::error!(%error, "failed to close the store cleanly");
         }
     }
 }

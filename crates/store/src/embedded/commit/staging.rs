@@ -1,68 +1,67 @@
-//! Checks transactions against the present and turns them into recorded changes, before anything is written or shown.
+//! Checks the preconditions of a group's transactions and turns them into changes.
 //!
-//! In: the memory as published, plus what earlier transactions of the same group staged. Out: one outcome per transaction, and the group's
-//! changes.
-//! Never: I/O; a change to the memory itself.
+//! Each transaction sees the published state plus the changes staged before it. Staging performs no
+//! I/O and publishes nothing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::memory::Memory;
-use crate::model::{Change, Committed, Entry, Op, Revision, Transaction, refuse_duplicates};
-use crate::record::{Recorded, Stored};
+use crate::memory::Cache;
+use crate::model::{Change, Committed, Entry, Op, Revision, Transaction, reject_duplicate_keys};
+use crate::record::{RecordedChange, StoredEntry};
 
 /// The outcome of a group: `changes` in order, and the counters after it.
 #[derive(Debug)]
-pub(super) struct Staged {
-    pub changes: Vec<Recorded>,
+pub(super) struct StagedGroup {
+    pub changes: Vec<RecordedChange>,
     pub revision: Revision,
     pub next_row: i64,
 }
 
 #[derive(Debug)]
 pub(super) struct Staging<'a> {
-    memory: &'a Memory,
-    /// Keys that this group touched already; None: deleted.
-    touched: BTreeMap<Arc<str>, Option<Stored>>,
-    staged: Staged,
+    memory: &'a Cache,
+    /// Keys already modified by this group. `None` means deleted.
+    touched: BTreeMap<Arc<str>, Option<StoredEntry>>,
+    staged: StagedGroup,
 }
 
 impl<'a> Staging<'a> {
-    pub(super) fn new(memory: &'a Memory, next_row: i64) -> Self {
-        Staging { memory, touched: BTreeMap::new(), staged: Staged { changes: Vec::new(), revision: memory.newest(), next_row } }
+    pub(super) fn new(memory: &'a Cache, next_row: i64) -> Self {
+        Staging { memory, touched: BTreeMap::new(), staged: StagedGroup { changes: Vec::new(), revision: memory.newest(), next_row } }
     }
 
-    pub(super) fn finish(self) -> Staged {
+    pub(super) fn finish(self) -> StagedGroup {
         self.staged
     }
 
-    fn present(&self, key: &str) -> Option<&Stored> {
+    fn current(&self, key: &str) -> Option<&StoredEntry> {
         match self.touched.get(key) {
             Some(staged) => staged.as_ref(),
             None => self.memory.stored(key),
         }
     }
 
-    /// All or nothing: on an error nothing of the transaction is staged.
+    /// Stages a transaction atomically. On error, nothing is staged.
     pub(super) fn apply(&mut self, transaction: &Transaction) -> Result<Committed, Error> {
-        let present: Vec<Option<Stored>> = transaction.ops.iter().map(|op| self.present(op.key()).cloned()).collect();
-        let ops = || transaction.ops.iter().zip(present.iter().map(Option::as_ref));
-        refuse_duplicates(&transaction.ops)?;
-        ops().try_for_each(|(op, present)| check(op, present))?;
-        if !ops().any(|(op, present)| changes(op, present)) {
-            let newest = present.iter().flatten().map(|stored| stored.entry.mod_revision).max();
+        let current: Vec<Option<StoredEntry>> = transaction.ops.iter().map(|op| self.current(op.key()).cloned()).collect();
+        let ops = || transaction.ops.iter().zip(current.iter().map(Option::as_ref));
+        reject_duplicate_keys(&transaction.ops)?;
+        ops().try_for_each(|(op, current)| check_precondition(op, current))?;
+        if !ops().any(|(op, current)| has_effect(op, current)) {
+            let newest = current.iter().flatten().map(|stored| stored.entry.mod_revision).max();
             return Ok(Committed { revision: newest.unwrap_or(self.staged.revision) });
         }
         let revision = self.staged.revision + 1;
-        for (op, previous) in transaction.ops.iter().zip(present) {
+        for (op, previous) in transaction.ops.iter().zip(current) {
             self.record(op, previous, revision);
         }
         self.staged.revision = revision;
         Ok(Committed { revision })
     }
 
-    fn record(&mut self, op: &Op, previous: Option<Stored>, revision: Revision) {
+    fn record(&mut self, op: &Op, previous: Option<StoredEntry>, revision: Revision) {
         // One shared copy of the key for all its revisions.
         let key = previous.as_ref().map_or_else(|| op.key().clone(), |stored| stored.entry.key.clone());
         let row = self.staged.next_row;
@@ -78,9 +77,9 @@ impl<'a> Staging<'a> {
             Op::Check { .. } => return,
         };
         self.staged.next_row += 1;
-        self.touched.insert(key.clone(), entry.clone().map(|entry| Stored { entry, row }));
+        self.touched.insert(key.clone(), entry.clone().map(|entry| StoredEntry { entry, row }));
         let previous_row = previous.as_ref().map(|stored| stored.row);
-        self.staged.changes.push(Recorded {
+        self.staged.changes.push(RecordedChange {
             change: Change { key, revision, entry, previous: previous.map(|stored| stored.entry) },
             row,
             previous_row,
@@ -88,15 +87,15 @@ impl<'a> Staging<'a> {
     }
 }
 
-fn check(op: &Op, present: Option<&Stored>) -> Result<(), Error> {
-    let present = present.map(|stored| &stored.entry);
-    if op.expect().is_met_by(present) { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: present.cloned() }) }
+fn check_precondition(op: &Op, current: Option<&StoredEntry>) -> Result<(), Error> {
+    let current = current.map(|stored| &stored.entry);
+    if op.expect().is_met_by(current) { Ok(()) } else { Err(Error::Conflict { key: op.key().clone(), actual: current.cloned() }) }
 }
 
-fn changes(op: &Op, present: Option<&Stored>) -> bool {
+fn has_effect(op: &Op, current: Option<&StoredEntry>) -> bool {
     match op {
-        Op::Put { value, .. } => present.is_none_or(|stored| stored.entry.value != *value),
-        Op::Delete { .. } => present.is_some(),
+        Op::Put { value, .. } => current.is_none_or(|stored| stored.entry.value != *value),
+        Op::Delete { .. } => current.is_some(),
         Op::Check { .. } => false,
     }
 }

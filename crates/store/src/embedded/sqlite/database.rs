@@ -1,10 +1,9 @@
-//! The SQLite file: one append-only table of changes, from which both the present and the history are rebuilt.
+//! The SQLite database: an append-only table of changes from which the current state and the
+//! history are rebuilt on open.
 //!
-//! In: groups of recorded changes and rows that compaction made needless. Out: the present and the places of the past, once, when the store
-//! is opened.
-//! Never: reads a value of the past (`history_reader` does, when somebody asks for it); writes a group in more than one transaction.
-//!
-//! A row stays as long as it is a key's present value or history needs it as a change or as a state before one.
+//! Each group is written in one transaction. A row is kept while it is a key's current value, a
+//! change in the history, or the previous state of such a change. Historical values are read on
+//! demand by `history_reader`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,29 +12,30 @@ use std::time::Duration;
 
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
 
-use super::replay::{self, Replayed};
+use super::replay::{self, ReplayState};
 use super::vfs;
-use crate::embedded::options::{REBUILT_BYTES, UNUSED_BYTES, VACUUM_BYTES, WAL_LIMIT_BYTES};
+use crate::embedded::options::{MAX_REBUILD_BYTES, MAX_UNUSED_BYTES, VACUUM_STEP_BYTES, WAL_LIMIT_BYTES};
 use crate::error::Error;
-use crate::memory::Memory;
+use crate::memory::Cache;
 use crate::model::Revision;
-use crate::record::{Gap, Place, Recorded, Stored};
+use crate::record::{Gap, ChangeLocation, RecordedChange, StoredEntry};
 
-/// Version of the tables below. A file with a higher number is refused.
+/// The schema version. Files with a higher version are rejected.
 pub(crate) const SCHEMA_VERSION: i64 = 1;
 /// Marks the file as a piecework store ("pwks").
 const APPLICATION_ID: i64 = 0x7077_6b73;
-/// Of a new file. A Pod or a Job takes 2 to 3 KB: pages of SQLite's 4 KiB have room for one, and half of what is written is empty.
+/// The page size of new files. A Pod or Job takes 2 to 3 KB, so SQLite's default 4 KiB pages would
+/// hold one each and be half empty.
 pub const PAGE_BYTES: usize = 8192;
-/// SQLite joins a page with its neighbours when less than this part of it is filled.
-const SPARSEST_PAGE: u64 = 3;
-/// SQLite's cache of each connection, in KiB. Rows are added at one end, and read once if at all.
+/// SQLite merges a page with its siblings when it is less than one third full.
+const MIN_PAGE_FILL_DIVISOR: u64 = 3;
+/// The page cache size per connection. Rows are appended and rarely read, so it can be small.
 const CACHE_KIB: i32 = 512;
-/// How long a statement waits for a lock that a foreign tool (or the checkpoint) holds.
+/// How long a statement waits for a lock held by a checkpoint or an external tool.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long restarting the write-ahead log waits for readers, a backup above all. Every write waits meanwhile.
+/// How long a WAL restart waits for readers, such as a backup. All writes are blocked meanwhile.
 const RESTART_TIMEOUT: Duration = Duration::from_millis(100);
-/// Revision of a new, empty store: clients give resource version 0 a meaning of its own.
+/// The revision of an empty store. Resource version 0 has a special meaning for clients.
 const FIRST_REVISION: Revision = 1;
 
 const SCHEMA: &str = "
@@ -51,11 +51,11 @@ const SCHEMA: &str = "
     CREATE TABLE gaps (last_known INTEGER PRIMARY KEY, resumed INTEGER NOT NULL) STRICT;
 ";
 
-/// All that the file knows, but for the values of the past.
+/// The contents of the database, except for historical values.
 #[derive(Debug)]
-pub(crate) struct Loaded {
-    pub present: BTreeMap<Arc<str>, Stored>,
-    pub past: Vec<Place>,
+pub(crate) struct LoadedState {
+    pub current: BTreeMap<Arc<str>, StoredEntry>,
+    pub history: Vec<ChangeLocation>,
     pub compacted: Revision,
     pub revision: Revision,
     pub reserved: Revision,
@@ -63,27 +63,28 @@ pub(crate) struct Loaded {
     pub next_row: i64,
 }
 
-impl Loaded {
-    pub(crate) fn into_memory(self) -> Memory {
-        let mut memory = Memory::new(self.revision, self.compacted, self.gaps);
-        memory.load(self.present, self.past.into_iter());
+impl LoadedState {
+    pub(crate) fn into_memory(self) -> Cache {
+        let mut memory = Cache::new(self.revision, self.compacted, self.gaps);
+        memory.load(self.current, self.history.into_iter());
         memory
     }
 }
 
-/// What one sync makes durable.
+/// The writes that one sync makes durable.
 #[derive(Debug, Default)]
-pub(crate) struct Group<'a> {
-    pub changes: Vec<&'a Recorded>,
-    /// Rows no longer needed. Written after the changes, because a change may be forgotten before its first sync.
-    pub needless_rows: &'a [i64],
+pub(crate) struct WriteGroup<'a> {
+    pub changes: Vec<&'a RecordedChange>,
+    /// Rows to delete. This happens after the inserts, because a change may be pruned before its
+    /// first sync.
+    pub obsolete_rows: &'a [i64],
     pub compacted: Option<Revision>,
     pub reserved: Option<Revision>,
 }
 
-impl Group<'_> {
+impl WriteGroup<'_> {
     pub(crate) fn is_empty(&self) -> bool {
-        self.changes.is_empty() && self.needless_rows.is_empty() && self.compacted.is_none() && self.reserved.is_none()
+        self.changes.is_empty() && self.obsolete_rows.is_empty() && self.compacted.is_none() && self.reserved.is_none()
     }
 }
 
@@ -92,62 +93,63 @@ pub(crate) struct Database {
     connection: Connection,
 }
 
-/// A connection with the settings that durability rests on. `synced`: see `EmbeddedOptions`.
+/// Opens a connection with the store's durability settings. See `EmbeddedOptions::synced`.
 pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
-    let settings = || -> rusqlite::Result<Connection> {
+    let open = || -> rusqlite::Result<Connection> {
         let connection = if synced {
             Connection::open_with_flags_and_vfs(file, OpenFlags::default(), vfs::register())?
         } else {
             Connection::open(file)?
         };
         connection.busy_timeout(BUSY_TIMEOUT)?;
-        if number(&connection, "page_count")? == 0 {
+        if read_pragma(&connection, "page_count")? == 0 {
             connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
             connection.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
         }
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", if synced { "FULL" } else { "OFF" })?;
         connection.pragma_update(None, "cache_size", -CACHE_KIB)?;
-        // Checkpoints run in a thread of their own.
+        // Checkpoints run on a dedicated thread.
         connection.pragma_update(None, "wal_autocheckpoint", 0)?;
         connection.pragma_update(None, "journal_size_limit", WAL_LIMIT_BYTES as i64)?;
         Ok(connection)
     };
-    settings().map_err(|cause| Error::backend(&format!("open {}", file.display()), cause))
+    open().map_err(|cause| Error::backend(&format!("open {}", file.display()), cause))
 }
 
 impl Database {
-    /// `first`: revision of a new store, at least `FIRST_REVISION`. `now`: from when on the past grows old.
-    pub(crate) fn open(file: &Path, first: Revision, now: Duration, synced: bool) -> Result<(Self, Loaded), Error> {
-        let has_crashed = synced && log_of(file).exists();
+    /// Opens or creates the database. `first_revision` applies only to a new store. The age of the
+    /// loaded history is measured from `now`.
+    pub(crate) fn open(file: &Path, first_revision: Revision, now: Duration, synced: bool) -> Result<(Self, LoadedState), Error> {
+        let has_crashed = synced && wal_path(file).exists();
         let connection = connect(file, synced)?;
         let mut database = Database { connection };
-        database.prepare_schema(file, first.max(FIRST_REVISION))?;
-        // The end of the log may never have reached the disk, and with a gap in it all that is added later would be lost. A store on a full
-        // disk has to open all the same.
-        if has_crashed && let Err(error) = database.restart_log() {
-            tracing::warn!(%error, "the write-ahead log of the last process goes on");
+        database.prepare_schema(file, first_revision.max(FIRST_REVISION))?;
+        // After a crash, the tail of the WAL may not have reached the disk, and such a hole would
+        // lose all later frames. This is best effort, because the store must open on a full disk.
+        if has_crashed && let Err(error) = database.restart_wal() {
+            tracing::warn!(%error, "failed to restart the write-ahead log after an unclean shutdown; appending to it");
         }
-        let doing = || format!("read {}", file.display());
-        let mut loaded = database.load(now).map_err(|cause| Error::backend(&doing(), cause))?;
-        database.resume(&mut loaded).map_err(|cause| Error::backend(&doing(), cause))?;
+        let context = || format!("read {}", file.display());
+        let mut loaded = database.load(now).map_err(|cause| Error::backend(&context(), cause))?;
+        database.resume(&mut loaded).map_err(|cause| Error::backend(&context(), cause))?;
         Ok((database, loaded))
     }
 
-    fn prepare_schema(&mut self, file: &Path, first: Revision) -> Result<(), Error> {
-        let failed = |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
-        let number = |name| number(&self.connection, name).map_err(failed);
-        let (version, application) = (number("user_version")?, number("application_id")?);
+    fn prepare_schema(&mut self, file: &Path, first_revision: Revision) -> Result<(), Error> {
+        let sqlite_error = |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
+        let read_pragma = |name| read_pragma(&self.connection, name).map_err(sqlite_error);
+        let (version, application) = (read_pragma("user_version")?, read_pragma("application_id")?);
         if version > SCHEMA_VERSION {
             return Err(Error::InvalidFormat(format!(
-                "{} has schema version {version}, this piecework knows versions up to {SCHEMA_VERSION}: it was written by a newer piecework",
+                "{} has schema version {version} and was written by a newer piecework; this one supports versions up to {SCHEMA_VERSION}",
                 file.display()
             )));
         }
         if version == SCHEMA_VERSION && application == APPLICATION_ID {
             return Ok(());
         }
-        let tables: i64 = self.connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(failed)?;
+        let tables: i64 = self.connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0)).map_err(sqlite_error)?;
         if version != 0 || tables != 0 {
             return Err(Error::InvalidFormat(format!(
                 "{} is not a piecework store (application id {application}, schema version {version})",
@@ -157,28 +159,28 @@ impl Database {
         let create = |connection: &mut Connection| -> rusqlite::Result<()> {
             let transaction = connection.transaction()?;
             transaction.execute_batch(SCHEMA)?;
-            set_counter(&transaction, "compacted", first)?;
-            set_counter(&transaction, "reserved", first)?;
+            set_counter(&transaction, "compacted", first_revision)?;
+            set_counter(&transaction, "reserved", first_revision)?;
             transaction.pragma_update(None, "application_id", APPLICATION_ID)?;
             transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
             transaction.commit()
         };
-        create(&mut self.connection).map_err(failed)
+        create(&mut self.connection).map_err(sqlite_error)
     }
 
-    fn load(&self, now: Duration) -> rusqlite::Result<Loaded> {
-        // One for all: each of many thousand reads would lock the file and ask for its size.
-        let _reading = self.connection.unchecked_transaction()?;
+    fn load(&self, now: Duration) -> rusqlite::Result<LoadedState> {
+        // Use one transaction, or each of thousands of reads would lock and stat the file.
+        let _transaction = self.connection.unchecked_transaction()?;
         let counter = |name: &str| -> rusqlite::Result<Revision> {
             let value =
                 self.connection.query_row("SELECT value FROM counters WHERE name = ?1", [name], |row| row.get::<_, i64>(0)).optional()?;
             Ok(value.map_or(FIRST_REVISION, i64::cast_unsigned))
         };
         let (compacted, reserved) = (counter("compacted")?, counter("reserved")?);
-        let Replayed { present, past, newest, last_row } = replay::all(&self.connection, compacted, now)?;
+        let ReplayState { current, history, newest, last_row } = replay::replay_changes(&self.connection, compacted, now)?;
         let gaps = self.gaps()?;
         let resumed = gaps.last().map_or(0, |gap| gap.resumed);
-        Ok(Loaded { present, past, next_row: last_row + 1, revision: newest.max(compacted).max(resumed), compacted, reserved, gaps })
+        Ok(LoadedState { current, history, next_row: last_row + 1, revision: newest.max(compacted).max(resumed), compacted, reserved, gaps })
     }
 
     fn gaps(&self) -> rusqlite::Result<Vec<Gap>> {
@@ -188,8 +190,8 @@ impl Database {
         self.connection.prepare("SELECT last_known, resumed FROM gaps ORDER BY last_known")?.query_map([], gap)?.collect()
     }
 
-    /// After a crash with reserved revisions left, continues above all of them and remembers which ones are lost.
-    fn resume(&mut self, loaded: &mut Loaded) -> rusqlite::Result<()> {
+    /// After a crash, skips the remaining reserved revisions and records them as lost.
+    fn resume(&mut self, loaded: &mut LoadedState) -> rusqlite::Result<()> {
         if loaded.reserved <= loaded.revision {
             return Ok(());
         }
@@ -208,7 +210,7 @@ impl Database {
     }
 
     /// Writes the whole group in one transaction and returns when it is synced.
-    pub(crate) fn write(&mut self, group: &Group<'_>) -> Result<(), Error> {
+    pub(crate) fn write(&mut self, group: &WriteGroup<'_>) -> Result<(), Error> {
         let mut write = || -> rusqlite::Result<()> {
             let transaction = self.connection.transaction()?;
             {
@@ -225,7 +227,7 @@ impl Database {
                     ])?;
                 }
                 let mut delete = transaction.prepare_cached("DELETE FROM changes WHERE row = ?1")?;
-                for row in group.needless_rows {
+                for row in group.obsolete_rows {
                     delete.execute([row])?;
                 }
             }
@@ -241,48 +243,53 @@ impl Database {
         write().map_err(|cause| Error::backend("write", cause))
     }
 
-    /// Makes the file shorter if too much of it is unused; the disk has the room back after the next checkpoint. Out: whether it did.
+    /// Shrinks the file if too much of it is unused, and returns whether it did. The space is
+    /// released at the next checkpoint.
     ///
-    /// `lasting`: bytes that it will still hold when its present history has grown old. If these are few, nothing is done until the file
-    /// can be rebuilt: each step searches all free pages, and moves history that is about to go.
-    pub(crate) fn vacuum(&self, lasting: u64) -> Result<bool, Error> {
+    /// `retained` is the number of bytes left once the current history expires. If that is small,
+    /// this waits until a rebuild is possible, because each incremental step scans all free pages
+    /// and moves history that is about to be deleted.
+    pub(crate) fn vacuum(&self, retained: u64) -> Result<bool, Error> {
         let vacuum = || -> rusqlite::Result<bool> {
-            let number = |name| number(&self.connection, name).map(i64::cast_unsigned);
-            let (page_bytes, pages, unused) = (number("page_size")?, number("page_count")?, number("freelist_count")?);
-            if unused <= (UNUSED_BYTES / page_bytes).max(pages / 4) {
+            let read_pragma = |name| read_pragma(&self.connection, name).map(i64::cast_unsigned);
+            let (page_bytes, pages, unused) = (read_pragma("page_size")?, read_pragma("page_count")?, read_pragma("freelist_count")?);
+            if unused <= (MAX_UNUSED_BYTES / page_bytes).max(pages / 4) {
                 return Ok(false);
             }
-            if (pages - unused) * page_bytes <= REBUILT_BYTES {
-                // On a full disk a step may still find room.
-                self.rebuild().or_else(|_| self.shorten(page_bytes))?;
-            } else if lasting > REBUILT_BYTES / SPARSEST_PAGE {
-                self.shorten(page_bytes)?;
+            if (pages - unused) * page_bytes <= MAX_REBUILD_BYTES {
+                // On a full disk, an incremental step may still succeed.
+                self.rebuild().or_else(|_| self.vacuum_step(page_bytes))?;
+            } else if retained > MAX_REBUILD_BYTES / MIN_PAGE_FILL_DIVISOR {
+                self.vacuum_step(page_bytes)?;
             }
-            Ok(number("page_count")? < pages)
+            Ok(read_pragma("page_count")? < pages)
         };
         vacuum().map_err(|cause| Error::backend("vacuum", cause))
     }
 
-    /// In one transaction, whose cost is that of what the file holds. Rows keep their numbers.
+    /// Rebuilds the file in one transaction, at a cost proportional to the live data. Row IDs are
+    /// preserved.
     fn rebuild(&self) -> rusqlite::Result<()> {
-        // The copy must not lie outside the data directory: it has Secrets.
+        // The temporary copy contains Secrets, so it must not be written outside the data
+        // directory.
         self.connection.execute_batch("PRAGMA temp_store = MEMORY; VACUUM")
     }
 
-    /// One step. A file that was made without `auto_vacuum` keeps its length.
-    fn shorten(&self, page_bytes: u64) -> rusqlite::Result<()> {
-        self.connection.pragma(None, "incremental_vacuum", (VACUUM_BYTES / page_bytes).cast_signed(), |_| Ok(()))
+    /// Runs one incremental vacuum step. Has no effect on a file created without `auto_vacuum`.
+    fn vacuum_step(&self, page_bytes: u64) -> rusqlite::Result<()> {
+        self.connection.pragma(None, "incremental_vacuum", (VACUUM_STEP_BYTES / page_bytes).cast_signed(), |_| Ok(()))
     }
 
-    /// Empties SQLite's cache. After deletions it is full of pages that nobody will read again, strewn over the heap of a busy time.
-    pub(crate) fn forget_pages(&self) {
-        // It cannot fail on an open connection, and if it did they would stay.
+    /// Frees SQLite's page cache. After deletions it holds only dead pages, which keep the heap
+    /// fragmented.
+    pub(crate) fn release_cache(&self) {
+        // This cannot fail on an open connection, and failure would be harmless.
         let _ = self.connection.release_memory();
     }
 
-    /// Copies the whole write-ahead log and lets the next write start it over. Commits wait meanwhile; reads do not come here.
-    /// False: somebody reads what is in the log, as a backup does for long.
-    pub(crate) fn restart_log(&self) -> Result<bool, Error> {
+    /// Checkpoints the entire WAL so that the next write starts from its beginning. Blocks commits,
+    /// but not reads. Returns `false` if a reader, such as a backup, is still using the WAL.
+    pub(crate) fn restart_wal(&self) -> Result<bool, Error> {
         let restart = || -> rusqlite::Result<bool> {
             self.connection.busy_timeout(RESTART_TIMEOUT)?;
             let busy = self.connection.query_row("PRAGMA wal_checkpoint(RESTART)", [], |row| row.get::<_, i64>(0));
@@ -293,15 +300,15 @@ impl Database {
     }
 }
 
-/// The write-ahead log of a database. There is none after it was closed in good order.
-pub(crate) fn log_of(file: &Path) -> PathBuf {
+/// Returns the path of a database's WAL, which does not exist after a clean shutdown.
+pub(crate) fn wal_path(file: &Path) -> PathBuf {
     let mut name = file.as_os_str().to_owned();
     name.push("-wal");
     name.into()
 }
 
-/// What a pragma says.
-fn number(connection: &Connection, pragma: &str) -> rusqlite::Result<i64> {
+/// Reads an integer pragma.
+fn read_pragma(connection: &Connection, pragma: &str) -> rusqlite::Result<i64> {
     connection.pragma_query_value(None, pragma, |row| row.get(0))
 }
 
@@ -320,8 +327,8 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const ROWS: i64 = 48;
 
-    /// With `ROWS` values of a MiB.
-    fn filled(file: &Path) -> Database {
+    /// Creates a database with `ROWS` values of 1 MiB each.
+    fn populated_database(file: &Path) -> Database {
         let (database, _) = Database::open(file, 0, Duration::ZERO, true).unwrap();
         for row in 1..=ROWS {
             database.connection.execute("INSERT INTO changes VALUES (?1, ?1, ?1, ?1, zeroblob(1 << 20))", [row]).unwrap();
@@ -330,95 +337,96 @@ mod tests {
     }
 
     #[test]
-    fn unused_room_goes_back_to_the_disk() {
-        // (rows that are left, MiB that will last, steps, MiB of the file afterwards)
+    fn vacuum_releases_unused_space() {
+        // (remaining rows, retained MiB, expected steps, expected file size in MiB)
         let rows = [(ROWS, 48, 0..1, 48..50), (20, 20, 10..30, 20..29), (20, 1, 0..1, 48..50), (1, 1, 1..2, 1..2), (12, 48, 1..2, 12..13)];
-        for (left, lasting, steps, length) in rows {
+        for (remaining, retained, steps, length) in rows {
             let directory = tempfile::tempdir().unwrap();
             let file = directory.path().join("store.db");
-            let mut database = filled(&file);
-            database.write(&Group { needless_rows: &Vec::from_iter(1..=ROWS - left), ..Group::default() }).unwrap();
-            let taken = (0..).take_while(|_| database.vacuum(lasting * MIB).unwrap()).count();
-            assert!(database.restart_log().unwrap());
-            let found = file.metadata().unwrap().len() / MIB;
-            assert!(steps.contains(&taken) && length.contains(&found), "{left} rows, {lasting} MiB: {taken} steps to {found} MiB");
+            let mut database = populated_database(&file);
+            database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..=ROWS - remaining), ..WriteGroup::default() }).unwrap();
+            let actual_steps = (0..).take_while(|_| database.vacuum(retained * MIB).unwrap()).count();
+            assert!(database.restart_wal().unwrap());
+            let actual_size = file.metadata().unwrap().len() / MIB;
+            assert!(steps.contains(&actual_steps) && length.contains(&actual_size), "{remaining} rows, {retained} MiB: {actual_steps} steps to {actual_size} MiB");
             drop(database);
-            let present = Database::open(&file, 0, Duration::ZERO, true).unwrap().1.present;
-            let last = &present[ROWS.to_string().as_str()];
-            assert_eq!((present.len() as i64, last.row, last.entry.value.len() as u64), (left, ROWS, MIB));
+            let current = Database::open(&file, 0, Duration::ZERO, true).unwrap().1.current;
+            let last = &current[ROWS.to_string().as_str()];
+            assert_eq!((current.len() as i64, last.row, last.entry.value.len() as u64), (remaining, ROWS, MIB));
         }
     }
 
-    /// Whoever dies meanwhile leaves a beginning of the log; or all of it, and a file of which the checkpoint has overwritten a part.
+    /// A crash leaves either a prefix of the WAL, or the full WAL and a partially checkpointed
+    /// file.
     #[test]
-    fn a_crash_while_the_file_is_rebuilt_loses_nothing() {
+    fn crash_during_rebuild_loses_no_data() {
         let directory = tempfile::tempdir().unwrap();
         let [file, crashed] = ["store.db", "crashed.db"].map(|name| directory.path().join(name));
-        let mut database = filled(&file);
+        let mut database = populated_database(&file);
         database.connection.execute("UPDATE changes SET value = randomblob(1 << 20) WHERE row = ?1", [ROWS]).unwrap();
         let value: Vec<u8> = database.connection.query_row("SELECT value FROM changes WHERE row = ?1", [ROWS], |row| row.get(0)).unwrap();
-        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
+        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
         database.connection.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
         let old = std::fs::read(&file).unwrap();
         assert!(database.vacuum(0).unwrap());
-        let log = std::fs::read(log_of(&file)).unwrap();
+        let log = std::fs::read(wal_path(&file)).unwrap();
         drop(database);
         let new = std::fs::read(&file).unwrap();
-        // (bytes of the log, bytes of the file that are new, whether it is rebuilt)
-        let moments = [(100, 0, false), (log.len() / 2, 0, false), (log.len(), 0, true), (log.len(), new.len() / 2 + 100, true)];
-        for (logged, copied, rebuilt) in moments {
+        // (WAL bytes written, file bytes checkpointed, whether the rebuild took effect)
+        let crash_points = [(100, 0, false), (log.len() / 2, 0, false), (log.len(), 0, true), (log.len(), new.len() / 2 + 100, true)];
+        for (logged, copied, rebuilt) in crash_points {
             std::fs::write(&crashed, [&new[..copied], &old[copied..]].concat()).unwrap();
-            std::fs::write(log_of(&crashed), &log[..logged]).unwrap();
+            std::fs::write(wal_path(&crashed), &log[..logged]).unwrap();
             let (database, loaded) = Database::open(&crashed, 0, Duration::ZERO, true).unwrap();
-            assert!(loaded.present.values().map(|stored| &stored.entry.value[..]).eq([&value[..]]), "{logged} {copied}");
+            assert!(loaded.current.values().map(|stored| &stored.entry.value[..]).eq([&value[..]]), "{logged} {copied}");
             assert_eq!(database.connection.query_row("PRAGMA integrity_check", [], |row| row.get::<_, String>(0)).unwrap(), "ok");
             assert_eq!(database.vacuum(0).unwrap(), !rebuilt, "{logged} {copied}");
         }
     }
 
     #[test]
-    fn a_file_that_cannot_be_rebuilt_is_shortened_by_a_step() {
+    fn falls_back_to_incremental_vacuum() {
         let directory = tempfile::tempdir().unwrap();
-        let mut database = filled(&directory.path().join("store.db"));
-        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
-        let before = number(&database.connection, "page_count").unwrap();
-        // SQLite rebuilds nothing within a transaction.
+        let mut database = populated_database(&directory.path().join("store.db"));
+        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
+        let before = read_pragma(&database.connection, "page_count").unwrap();
+        // `VACUUM` fails inside a transaction.
         let _transaction = database.connection.unchecked_transaction().unwrap();
         assert!(database.vacuum(0).unwrap());
-        let freed = before - number(&database.connection, "page_count").unwrap();
-        assert_eq!(freed.cast_unsigned() * PAGE_BYTES as u64 / VACUUM_BYTES, 1);
+        let freed = before - read_pragma(&database.connection, "page_count").unwrap();
+        assert_eq!(freed.cast_unsigned() * PAGE_BYTES as u64 / VACUUM_STEP_BYTES, 1);
     }
 
     #[test]
-    fn who_reads_while_the_file_is_rebuilt_goes_on() {
+    fn rebuild_does_not_disturb_readers() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("store.db");
-        let mut database = filled(&file);
+        let mut database = populated_database(&file);
         let reader = connect(&file, true).unwrap();
         let mut count = reader.prepare("SELECT count(*) FROM changes WHERE value = zeroblob(1 << 20)").unwrap();
         let mut rows = || count.query_row([], |row| row.get::<_, i64>(0)).unwrap();
-        let reading = reader.unchecked_transaction().unwrap();
+        let read_transaction = reader.unchecked_transaction().unwrap();
         assert_eq!(rows(), ROWS);
-        database.write(&Group { needless_rows: &Vec::from_iter(1..ROWS), ..Group::default() }).unwrap();
+        database.write(&WriteGroup { obsolete_rows: &Vec::from_iter(1..ROWS), ..WriteGroup::default() }).unwrap();
         assert!(database.vacuum(0).unwrap());
-        assert_eq!((database.restart_log().unwrap(), rows()), (false, ROWS));
-        drop(reading);
-        assert_eq!((database.restart_log().unwrap(), rows()), (true, 1));
-        assert_eq!(number(&database.connection, "auto_vacuum").unwrap(), 2, "steps are still possible");
+        assert_eq!((database.restart_wal().unwrap(), rows()), (false, ROWS));
+        drop(read_transaction);
+        assert_eq!((database.restart_wal().unwrap(), rows()), (true, 1));
+        assert_eq!(read_pragma(&database.connection, "auto_vacuum").unwrap(), 2, "incremental vacuum must stay enabled");
     }
 
     #[test]
-    fn a_log_that_is_read_is_restarted_later() {
+    fn open_reader_blocks_wal_restart() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("store.db");
         let (mut database, _) = Database::open(&file, 0, Duration::ZERO, false).unwrap();
-        // Reads the state of its beginning until it ends, as a backup does.
+        // Hold a read snapshot, as a backup does.
         let backup = connect(&file, false).unwrap();
-        let reading = backup.unchecked_transaction().unwrap();
-        reading.query_row("SELECT count(*) FROM changes", [], |_| Ok(())).unwrap();
-        database.write(&Group { reserved: Some(9), ..Group::default() }).unwrap();
-        assert!(!database.restart_log().unwrap());
-        drop(reading);
-        assert!(database.restart_log().unwrap());
+        let read_transaction = backup.unchecked_transaction().unwrap();
+        read_transaction.query_row("SELECT count(*) FROM changes", [], |_| Ok(())).unwrap();
+        database.write(&WriteGroup { reserved: Some(9), ..WriteGroup::default() }).unwrap();
+        assert!(!database.restart_wal().unwrap());
+        drop(read_transaction);
+        assert!(database.restart_wal().unwrap());
     }
 }

@@ -1,7 +1,7 @@
-//! Changes that are not in memory any more, read from the database again: for who watches or lists from far back.
+//! Reads history that is no longer in memory, for watches and lists at old revisions.
 //!
-//! In: a prefix, and the revisions that are missing. Out: their changes in order, some at a time. Never: a change left out: when history
-//! was forgotten meanwhile, it says `Compacted`; a long read transaction, which would keep the write-ahead log from starting over.
+//! Changes are returned in order and without gaps; if they are pruned meanwhile, the reader fails
+//! with `Compacted`. Reads are short so that they do not block WAL restarts.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,44 +12,44 @@ use rusqlite::{CachedStatement, Connection, OptionalExtension, Row};
 
 use super::database::connect;
 use crate::error::Error;
-use crate::memory::{Past, SharedMemory};
+use crate::memory::{PreviousStates, SharedCache};
 use crate::model::{Change, Entry, Revision};
-use crate::record::Place;
-use crate::watch::{CHANGES_PER_READ, Earlier, Portion};
+use crate::record::ChangeLocation;
+use crate::watch::{CHANGES_PER_READ, HistorySource, ReplayBatch};
 
-const READ: &str = "SELECT key, revision, create_revision, value FROM changes WHERE row = ?1";
+const SELECT_ROW: &str = "SELECT key, revision, create_revision, value FROM changes WHERE row = ?1";
 
-/// The changes of some keys after one revision, up to another one.
+/// Reads the changes under a key prefix within a range of revisions.
 #[derive(Debug)]
-pub(crate) struct PastChanges {
-    memory: SharedMemory,
+pub(crate) struct HistoryReader {
+    memory: SharedCache,
     file: PathBuf,
-    /// Opened for the first read.
+    /// Opened on first use.
     connection: Option<Connection>,
     prefix: String,
     after: Revision,
     through: Revision,
 }
 
-impl PastChanges {
-    pub(crate) fn new(memory: &SharedMemory, file: &Path, prefix: &str, after: Revision, through: Revision) -> Self {
-        PastChanges { memory: memory.clone(), file: file.to_owned(), connection: None, prefix: prefix.to_owned(), after, through }
+impl HistoryReader {
+    pub(crate) fn new(memory: &SharedCache, file: &Path, prefix: &str, after: Revision, through: Revision) -> Self {
+        HistoryReader { memory: memory.clone(), file: file.to_owned(), connection: None, prefix: prefix.to_owned(), after, through }
     }
 
-    fn read_some(&mut self) -> Result<Vec<Change>, Error> {
-        let places = self.memory.read().places_after(self.after, CHANGES_PER_READ)?;
+    fn next_batch(&mut self) -> Result<Vec<Change>, Error> {
+        let locations = self.memory.read().locations_after(self.after, CHANGES_PER_READ)?;
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => connect(&self.file, true)?,
         };
-        let read = self.portion(&connection, &places);
+        let result = self.read_batch(&connection, &locations);
         self.connection = Some(connection);
-        match read {
+        match result {
             Ok((changes, last)) => {
                 self.after = last;
                 Ok(changes)
             }
-            // Rows go only after the memory has forgotten them.
+            // Rows are deleted only after the in-memory history has been compacted.
             Err(rusqlite::Error::QueryReturnedNoRows) => {
                 let oldest = self.memory.read().compacted();
                 Err(Error::Compacted { requested: self.after, oldest })
@@ -58,58 +58,61 @@ impl PastChanges {
         }
     }
 
-    /// Out: the changes of the first places, and how far they go.
-    fn portion(&self, connection: &Connection, places: &[Place]) -> rusqlite::Result<(Vec<Change>, Revision)> {
-        let (mut portion, mut last) = (Portion::default(), self.through);
-        for place in places.iter().take_while(|place| place.revision <= self.through) {
-            if place.revision != last && portion.is_full_before(place.revision) {
+    /// Reads one batch from the start of `locations`. Returns its changes and the last revision
+    /// covered.
+    fn read_batch(&self, connection: &Connection, locations: &[ChangeLocation]) -> rusqlite::Result<(Vec<Change>, Revision)> {
+        let (mut batch, mut last) = (ReplayBatch::default(), self.through);
+        for location in locations.iter().take_while(|location| location.revision <= self.through) {
+            if location.revision != last && batch.is_full_before(location.revision) {
                 break;
             }
-            last = place.revision;
-            change(connection, &self.prefix, place)?.into_iter().for_each(|change| portion.push(change));
+            last = location.revision;
+            read_change(connection, &self.prefix, location)?.into_iter().for_each(|change| batch.push(change));
         }
-        Ok((portion.changes, last))
+        Ok((batch.changes, last))
     }
 }
 
-/// What a page of a list needs of the past: the states of all keys, and the values of the first ones.
-pub(crate) struct PastOfPage<'a> {
-    pub(crate) past: Past,
+/// The historical state needed for one list page: which changed keys existed, and the values of the
+/// first `limit`.
+pub(crate) struct PageSnapshot<'a> {
+    pub(crate) states: PreviousStates,
     start: &'a str,
-    /// 0: all.
+    /// 0 means unlimited.
     limit: usize,
     with_values: BTreeSet<Arc<str>>,
 }
 
-impl<'a> PastOfPage<'a> {
+impl<'a> PageSnapshot<'a> {
     pub(crate) fn new(start: Option<&'a str>, limit: usize) -> Self {
-        PastOfPage { past: Past::new(), start: start.unwrap_or_default(), limit, with_values: BTreeSet::new() }
+        PageSnapshot { states: PreviousStates::new(), start: start.unwrap_or_default(), limit, with_values: BTreeSet::new() }
     }
 
-    /// In the order of their revisions: the first change of a key tells what it was.
+    /// Reverts a change. Call it in revision order, because a key's first change holds its earlier
+    /// state.
     pub(crate) fn undo(&mut self, change: Change) {
-        if &*change.key < self.start || self.past.contains_key(&change.key) {
+        if &*change.key < self.start || self.states.contains_key(&change.key) {
             return;
         }
         if self.limit > 0 && change.previous.is_some() {
             self.with_values.insert(change.key.clone());
         }
-        self.past.insert(change.key, change.previous);
-        // It is only counted.
+        self.states.insert(change.key, change.previous);
+        // Entries past the limit are only counted, so drop their values.
         if self.with_values.len() > self.limit
-            && let Some(Some(beyond)) = self.with_values.pop_last().and_then(|key| self.past.get_mut(&key))
+            && let Some(Some(overflow)) = self.with_values.pop_last().and_then(|key| self.states.get_mut(&key))
         {
-            beyond.value = Bytes::new();
+            overflow.value = Bytes::new();
         }
     }
 }
 
-impl Earlier for PastChanges {
+impl HistorySource for HistoryReader {
     fn read(&mut self) -> Option<Result<Vec<Change>, Error>> {
         if self.after >= self.through {
             return None;
         }
-        let batch = self.read_some();
+        let batch = self.next_batch();
         if batch.is_err() {
             self.after = self.through;
         }
@@ -117,26 +120,26 @@ impl Earlier for PastChanges {
     }
 }
 
-/// None: a key that is not asked for.
-fn change(connection: &Connection, prefix: &str, place: &Place) -> rusqlite::Result<Option<Change>> {
-    let mut statement = connection.prepare_cached(READ)?;
+/// Reads one change, or returns `None` if its key does not have the prefix.
+fn read_change(connection: &Connection, prefix: &str, location: &ChangeLocation) -> rusqlite::Result<Option<Change>> {
+    let mut statement = connection.prepare_cached(SELECT_ROW)?;
     let found = statement
-        .query_row([place.row], |row| if row.get_ref(0)?.as_str()?.starts_with(prefix) { entry(row).map(Some) } else { Ok(None) })
+        .query_row([location.row], |row| if row.get_ref(0)?.as_str()?.starts_with(prefix) { parse_row(row).map(Some) } else { Ok(None) })
         .optional()?
         .ok_or(rusqlite::Error::QueryReturnedNoRows)?;
     let Some((key, entry)) = found else { return Ok(None) };
-    let previous = place.previous_row().map(|row| state_before(&mut statement, row)).transpose()?;
-    // All revisions of a key share one text.
+    let previous = location.previous_row().map(|row| read_previous(&mut statement, row)).transpose()?;
+    // Share the key's allocation between revisions.
     let previous = previous.map(|previous| Entry { key: key.clone(), ..previous });
-    Ok(Some(Change { key, revision: place.revision, entry, previous }))
+    Ok(Some(Change { key, revision: location.revision, entry, previous }))
 }
 
-fn state_before(statement: &mut CachedStatement<'_>, row: i64) -> rusqlite::Result<Entry> {
-    statement.query_row([row], entry)?.1.ok_or(rusqlite::Error::QueryReturnedNoRows)
+fn read_previous(statement: &mut CachedStatement<'_>, row: i64) -> rusqlite::Result<Entry> {
+    statement.query_row([row], parse_row)?.1.ok_or(rusqlite::Error::QueryReturnedNoRows)
 }
 
-/// The key, and its state unless the row is a deletion.
-fn entry(row: &Row<'_>) -> rusqlite::Result<(Arc<str>, Option<Entry>)> {
+/// Returns the row's key and entry. The entry is `None` for a deletion.
+fn parse_row(row: &Row<'_>) -> rusqlite::Result<(Arc<str>, Option<Entry>)> {
     let key: Arc<str> = row.get(0)?;
     let Some(value) = row.get::<_, Option<Vec<u8>>>(3)? else { return Ok((key, None)) };
     let entry = Entry {
@@ -153,13 +156,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_holds_only_its_own_values() {
-        let mut page = PastOfPage::new(Some("b"), 2);
+    fn drops_values_beyond_page_limit() {
+        let mut page = PageSnapshot::new(Some("b"), 2);
         for (key, before) in [("e", Some("e")), ("a", Some("a")), ("b", None), ("d", Some("d")), ("c", Some("c")), ("c", Some("later"))] {
             let previous = before.map(|value| Entry { key: key.into(), value: value.into(), create_revision: 1, mod_revision: 1 });
             page.undo(Change { key: key.into(), revision: 2, entry: None, previous });
         }
-        let held = Vec::from_iter(page.past.iter().map(|(key, entry)| (&**key, entry.as_ref().map(|entry| &entry.value[..]))));
-        assert_eq!(held, [("b", None), ("c", Some(&b"c"[..])), ("d", Some(b"d")), ("e", Some(b""))]);
+        let actual = Vec::from_iter(page.states.iter().map(|(key, entry)| (&**key, entry.as_ref().map(|entry| &entry.value[..]))));
+        assert_eq!(actual, [("b", None), ("c", Some(&b"c"[..])), ("d", Some(b"d")), ("e", Some(b""))]);
     }
 }

@@ -1,10 +1,10 @@
-//! Room on the disk that the write-ahead log has before it needs it. Who makes room on a full disk has to write first: that something is to
-//! go, or how it ended. Without this the disk would stay full.
+//! Preallocates disk space for the WAL, so that the store stays writable for a while on a full
+//! disk. Freeing space requires writes first, such as recording a deletion or a Pod's final status.
 //!
-//! In: the log's file, and where the log ends. Out: up to `WAL_ROOM_BYTES` behind that end which nobody else gets: taken when the store is
-//! opened and after each checkpoint, while `LEAST_FREE_BYTES` are free. ext4 and XFS keep them for the log; other filesystems may not. What
-//! the log grows by between two checkpoints comes out of the room.
-//! Never: a change of what is in the log, or of its length; an error: without the room, writes only end sooner.
+//! `WAL_RESERVED_BYTES` past the end of the WAL are allocated on open and after each checkpoint,
+//! provided that `MIN_FREE_BYTES` are free. Growth between checkpoints uses up the reservation.
+//! This is best effort and leaves the WAL's content and length unchanged. ext4 and XFS honor the
+//! reservation; other filesystems may not.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -12,40 +12,42 @@ use std::path::Path;
 
 use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
-use super::database::log_of;
-use crate::embedded::options::WAL_ROOM_BYTES;
+use super::database::wal_path;
+use crate::embedded::options::WAL_RESERVED_BYTES;
 
-/// Bytes of the disk that must be free for the write-ahead log to take its room. The last ones are for everybody: a start needs some too.
-const LEAST_FREE_BYTES: u64 = 64 << 20;
+/// The free disk space required to reserve more. The remainder is left for other uses, including
+/// startup.
+const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// The open log. What was taken is the log's for as long as that exists: until the store is closed in good order.
+/// A handle to the WAL. The space stays reserved until a clean shutdown deletes the file.
 #[derive(Debug)]
 pub(crate) struct WalReservation(File);
 
 impl WalReservation {
-    /// For a store that is being opened: nobody may write to the log yet.
-    pub(crate) fn take(database: &Path) -> Option<Self> {
-        let log = OpenOptions::new().write(true).open(log_of(database)).ok()?;
-        let length = log.metadata().ok()?.len();
-        let room = WalReservation(log);
-        if room.take_behind(length).is_err() {
-            // ext4 keeps what it found before the disk was full. The same length again gives that back.
-            let _ = room.0.set_len(length);
+    /// Reserves space while the store is opening. The WAL must have no writers yet.
+    pub(crate) fn reserve(database: &Path) -> Option<Self> {
+        let wal = OpenOptions::new().write(true).open(wal_path(database)).ok()?;
+        let length = wal.metadata().ok()?.len();
+        let reservation = WalReservation(wal);
+        if reservation.allocate_after(length).is_err() {
+            // ext4 keeps a partial allocation. Truncating to the current length releases it.
+            let _ = reservation.0.set_len(length);
         }
-        Some(room)
+        Some(reservation)
     }
 
-    /// Beside writers, so a part that an error leaves stays: its first bytes may be written to already.
-    pub(crate) fn follow(&self, end: u64) {
-        if let Err(error) = self.take_behind(end) {
-            tracing::debug!(%error, "the write-ahead log has no further room of its own");
+    /// Reserves space after `end`. A partial allocation is kept, because concurrent writers may
+    /// already use it.
+    pub(crate) fn extend(&self, end: u64) {
+        if let Err(error) = self.allocate_after(end) {
+            tracing::debug!(%error, "failed to preallocate space for the write-ahead log");
         }
     }
 
-    fn take_behind(&self, end: u64) -> io::Result<()> {
+    fn allocate_after(&self, end: u64) -> io::Result<()> {
         let disk = fstatvfs(&self.0)?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) >= LEAST_FREE_BYTES {
-            fallocate(&self.0, FallocateFlags::KEEP_SIZE, end, WAL_ROOM_BYTES)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= MIN_FREE_BYTES {
+            fallocate(&self.0, FallocateFlags::KEEP_SIZE, end, WAL_RESERVED_BYTES)?;
         }
         Ok(())
     }
@@ -65,31 +67,31 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let probe = File::create(directory.path().join("probe")).unwrap();
         let disk = fstatvfs(&probe).unwrap();
-        // Twice: other tests take room at the same time.
-        let free = disk.f_bavail * disk.f_frsize >= 2 * LEAST_FREE_BYTES;
-        let given = fallocate(&probe, FallocateFlags::KEEP_SIZE, 0, WAL_ROOM_BYTES);
+        // Require twice the minimum, because other tests use space concurrently.
+        let free = disk.f_bavail * disk.f_frsize >= 2 * MIN_FREE_BYTES;
+        let allocated = fallocate(&probe, FallocateFlags::KEEP_SIZE, 0, WAL_RESERVED_BYTES);
         std::fs::remove_file(directory.path().join("probe")).unwrap();
-        assert!(free && given.is_ok(), "TMPDIR is nearly full or lacks fallocate: {given:?}");
+        assert!(free && allocated.is_ok(), "TMPDIR is nearly full or lacks fallocate: {allocated:?}");
         directory
     }
 
-    /// Blocks are counted: the length grows only as the log is written.
-    fn log_bytes(directory: &Path) -> u64 {
+    /// Counts allocated blocks, because preallocation does not change the file length.
+    fn allocated_wal_bytes(directory: &Path) -> u64 {
         const BLOCK_BYTES: u64 = 512;
         std::fs::metadata(directory.join(format!("{DATABASE_FILE}-wal"))).unwrap().blocks() * BLOCK_BYTES
     }
 
     #[test]
     #[ignore = "requires fallocate and free disk space"]
-    fn an_open_store_has_it_where_writes_matter() {
+    fn reserves_space_only_for_durable_threaded_stores() {
         let rows = [(true, CommitMode::Thread, true), (false, CommitMode::Thread, false), (true, CommitMode::Caller, false)];
-        for (synced, commit_mode, taken) in rows {
+        for (synced, commit_mode, reserved) in rows {
             let directory = directory();
             for opened in ["new", "again"] {
                 let options = EmbeddedOptions { synced, commit_mode, ..EmbeddedOptions::default() };
                 let store = EmbeddedStore::open(directory.path(), options).unwrap();
-                let bytes = log_bytes(directory.path());
-                assert_eq!(bytes >= WAL_ROOM_BYTES, taken, "{opened}, synced: {synced}, {commit_mode:?}: {bytes}");
+                let bytes = allocated_wal_bytes(directory.path());
+                assert_eq!(bytes >= WAL_RESERVED_BYTES, reserved, "{opened}, synced: {synced}, {commit_mode:?}: {bytes}");
                 drop(store);
             }
         }
@@ -97,18 +99,18 @@ mod tests {
 
     #[test]
     #[ignore = "requires fallocate and free disk space"]
-    fn it_stays_ahead_of_a_log_that_grows() {
+    fn reservation_follows_wal_growth() {
         let directory = directory();
         let file = directory.path().join(DATABASE_FILE);
         let writer = connect(&file, false).unwrap();
         writer.execute_batch("CREATE TABLE filling (bytes BLOB)").unwrap();
-        let room = WalReservation::take(&file);
-        writer.execute_batch(&format!("INSERT INTO filling VALUES (zeroblob({WAL_ROOM_BYTES}))")).unwrap();
-        let checkpoints = checkpoint::start(&file, false, room).unwrap();
-        checkpoints.nudge();
+        let reservation = WalReservation::reserve(&file);
+        writer.execute_batch(&format!("INSERT INTO filling VALUES (zeroblob({WAL_RESERVED_BYTES}))")).unwrap();
+        let checkpoints = checkpoint::start(&file, false, reservation).unwrap();
+        checkpoints.request();
         // Waits for the checkpoint.
         drop(checkpoints);
-        let bytes = log_bytes(directory.path());
-        assert!(bytes >= 2 * WAL_ROOM_BYTES, "{bytes}");
+        let bytes = allocated_wal_bytes(directory.path());
+        assert!(bytes >= 2 * WAL_RESERVED_BYTES, "{bytes}");
     }
 }

@@ -1,6 +1,4 @@
-//! Rules of ResourceQuotas and LimitRanges.
-//!
-//! In: the object (and the stored one). Out: field errors. Never: amounts in use (that is `admission`).
+//! Validates ResourceQuotas and LimitRanges.
 
 use crate::{
     names,
@@ -19,25 +17,25 @@ use piecework_json::{Value, json};
 use std::collections::BTreeSet;
 
 const SCOPES: &[&str] = &["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
-/// What a quota for Pods of some scope may limit beside their number; with BestEffort nothing.
+/// Resources that a scoped quota may limit in addition to `pods`. `BestEffort` allows none of them.
 const POD_AMOUNTS: &[&str] = &["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
-/// A ResourceQuota.
-pub fn resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
+/// Validates a ResourceQuota's amounts and scopes.
+pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &quota["spec"];
-    amounts(&spec["hard"], "spec.hard", errors);
+    validate_amounts(&spec["hard"], "spec.hard", errors);
     let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
-    // Once each: every error holds the whole list.
+    // Report each error once, since it includes the whole list.
     if scopes.iter().any(|scope| !SCOPES.contains(scope)) {
         errors.push(FieldError::invalid("spec.scopes", json!(scopes), "unsupported scope"));
     }
-    if scopes.iter().any(|scope| !fits(scope, &spec["hard"])) {
+    if scopes.iter().any(|scope| !scope_supports(scope, &spec["hard"])) {
         errors.push(FieldError::invalid("spec.scopes", json!(scopes), "unsupported scope applied to resource"));
     }
-    conflicts(&scopes, spec, "spec.scopes", errors);
-    selector(spec, errors);
+    validate_scope_conflicts(&scopes, spec, "spec.scopes", errors);
+    validate_scope_selector(spec, errors);
     for field in ["hard", "used"] {
-        amounts(&quota["status"][field], &format!("status.{field}"), errors);
+        validate_amounts(&quota["status"][field], &format!("status.{field}"), errors);
     }
     let set = |quota: &Value| list(&quota["spec"], "scopes").iter().filter_map(Value::as_str).map(str::to_owned).collect::<BTreeSet<_>>();
     if old.is_some_and(|old| set(old) != set(quota)) {
@@ -45,11 +43,11 @@ pub fn resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<Field
     }
 }
 
-/// The terms of `scopeSelector`. Upstream does not say which of them is wrong.
-fn selector(spec: &Value, errors: &mut Vec<FieldError>) {
+/// Validates `scopeSelector`. As upstream, error paths omit the term index.
+fn validate_scope_selector(spec: &Value, errors: &mut Vec<FieldError>) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
     let terms = list(&spec["scopeSelector"], "matchExpressions");
-    if terms.iter().any(|term| !fits(text(term, "scopeName"), &spec["hard"])) {
+    if terms.iter().any(|term| !scope_supports(text(term, "scopeName"), &spec["hard"])) {
         errors.push(FieldError::invalid(PATH, spec["scopeSelector"].clone(), "unsupported scope applied to resource"));
     }
     for term in terms {
@@ -58,8 +56,8 @@ fn selector(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(format!("{PATH}.scopeName"), scope, "unsupported scope"));
         }
         if scope != "PriorityClass" && SCOPES.contains(&scope) && operator != "Exists" {
-            let why = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
-            errors.push(FieldError::invalid(format!("{PATH}.operator"), operator, why));
+            let message = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
+            errors.push(FieldError::invalid(format!("{PATH}.operator"), operator, message));
         }
         match operator {
             "In" | "NotIn" if values == 0 => errors.push(FieldError::required(
@@ -76,16 +74,16 @@ fn selector(spec: &Value, errors: &mut Vec<FieldError>) {
         }
     }
     let scopes: Vec<&str> = terms.iter().map(|term| text(term, "scopeName")).collect();
-    conflicts(&scopes, spec, PATH, errors);
+    validate_scope_conflicts(&scopes, spec, PATH, errors);
 }
 
-/// Whether Pods of the scope can have all that the quota limits.
-fn fits(scope: &str, hard: &Value) -> bool {
-    let known = entries(hard).map(|(name, _)| name.as_str()).filter(|name| resource_names::standard_for_quota(name));
-    !SCOPES.contains(&scope) || known.into_iter().all(|name| name == "pods" || (scope != "BestEffort" && POD_AMOUNTS.contains(&name)))
+/// Returns true if the scope supports every standard resource in `hard`.
+fn scope_supports(scope: &str, hard: &Value) -> bool {
+    let standard = entries(hard).map(|(name, _)| name.as_str()).filter(|name| resource_names::is_standard_for_quota(name));
+    !SCOPES.contains(&scope) || standard.into_iter().all(|name| name == "pods" || (scope != "BestEffort" && POD_AMOUNTS.contains(&name)))
 }
 
-fn conflicts(scopes: &[&str], spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_scope_conflicts(scopes: &[&str], spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (one, other) in [("BestEffort", "NotBestEffort"), ("Terminating", "NotTerminating")] {
         if scopes.contains(&one) && scopes.contains(&other) {
             errors.push(FieldError::invalid(path, spec["scopes"].clone(), "conflicting scopes"));
@@ -93,67 +91,67 @@ fn conflicts(scopes: &[&str], spec: &Value, path: &str, errors: &mut Vec<FieldEr
     }
 }
 
-fn amounts(map: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_amounts(map: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (name, value) in entries(map) {
         let path = format!("{path}[{name}]");
-        resource_names::quota(name, &path, errors);
-        resource_names::amount(name, value, &path, errors);
+        resource_names::validate_quota_name(name, &path, errors);
+        resource_names::validate_amount(name, value, &path, errors);
     }
 }
 
-/// A LimitRange.
-pub fn limit_range(range: &Value, errors: &mut Vec<FieldError>) {
+/// Validates a LimitRange.
+pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, item) in list(&range["spec"], "limits").iter().enumerate() {
         let path = format!("spec.limits[{index}]");
-        let of_type = text(item, "type");
-        type_name(of_type, &format!("{path}.type"), errors);
-        if !seen.insert(of_type) {
-            errors.push(FieldError::duplicate(format!("{path}.type"), of_type));
+        let limit_type = text(item, "type");
+        validate_limit_type(limit_type, &format!("{path}.type"), errors);
+        if !seen.insert(limit_type) {
+            errors.push(FieldError::duplicate(format!("{path}.type"), limit_type));
         }
-        resources(item, &["max", "min"], &path, errors);
-        if of_type == "Pod" {
+        validate_resources(item, &["max", "min"], &path, errors);
+        if limit_type == "Pod" {
             for field in ["default", "defaultRequest"].into_iter().filter(|field| entries(&item[*field]).next().is_some()) {
                 errors.push(FieldError::forbidden(format!("{path}.{field}"), "may not be specified when `type` is 'Pod'"));
             }
         } else {
-            resources(item, &["default", "defaultRequest"], &path, errors);
+            validate_resources(item, &["default", "defaultRequest"], &path, errors);
         }
-        if of_type == "PersistentVolumeClaim" && item["min"]["storage"].is_null() && item["max"]["storage"].is_null() {
-            let why = "either minimum or maximum storage value is required, but neither was provided";
-            errors.push(FieldError::required(format!("{path}.limits"), why));
+        if limit_type == "PersistentVolumeClaim" && item["min"]["storage"].is_null() && item["max"]["storage"].is_null() {
+            let message = "either minimum or maximum storage value is required, but neither was provided";
+            errors.push(FieldError::required(format!("{path}.limits"), message));
         }
-        resources(item, &["maxLimitRequestRatio"], &path, errors);
-        let fields: &[&str] = if of_type == "Pod" { &["min", "max"] } else { &["min", "max", "default", "defaultRequest"] };
-        let named: BTreeSet<_> =
+        validate_resources(item, &["maxLimitRequestRatio"], &path, errors);
+        let fields: &[&str] = if limit_type == "Pod" { &["min", "max"] } else { &["min", "max", "default", "defaultRequest"] };
+        let limited: BTreeSet<_> =
             fields.iter().chain(&["maxLimitRequestRatio"]).flat_map(|field| entries(&item[*field])).map(|(name, _)| name).collect();
-        for name in named {
-            ordered(item, name, of_type != "Pod", &path, errors);
-            ratio(item, name, &path, errors);
-            exact(item, name, &path, errors);
+        for name in limited {
+            validate_order(item, name, limit_type != "Pod", &path, errors);
+            validate_ratio(item, name, &path, errors);
+            validate_no_overcommit(item, name, &path, errors);
         }
     }
 }
 
-fn type_name(name: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let wrong = names::qualified_name(name);
-    if wrong.is_empty() && !name.contains('/') && !matches!(name, "Container" | "Pod" | "PersistentVolumeClaim") {
+fn validate_limit_type(name: &str, path: &str, errors: &mut Vec<FieldError>) {
+    let messages = names::qualified_name(name);
+    if messages.is_empty() && !name.contains('/') && !matches!(name, "Container" | "Pod" | "PersistentVolumeClaim") {
         errors.push(FieldError::invalid(path, name, "must be a standard limit type or fully qualified"));
     }
-    errors.extend(wrong.into_iter().map(|why| FieldError::invalid(path, name, why)));
+    errors.extend(messages.into_iter().map(|message| FieldError::invalid(path, name, message)));
 }
 
-fn resources(item: &Value, fields: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+fn validate_resources(item: &Value, fields: &[&str], path: &str, errors: &mut Vec<FieldError>) {
     for field in fields {
         for (name, value) in entries(&item[*field]) {
             let path = format!("{path}.{field}[{name}]");
             if matches!(text(item, "type"), "Pod" | "Container") {
-                resource_names::container(name, &path, errors);
+                resource_names::validate_container_name(name, &path, errors);
             } else {
-                resource_names::any(name, &path, errors);
+                resource_names::validate_name(name, &path, errors);
             }
-            if let Err(why) = parse(value) {
-                errors.push(FieldError::invalid(path, value.clone(), why.to_string()));
+            if let Err(message) = parse(value) {
+                errors.push(FieldError::invalid(path, value.clone(), message.to_string()));
             }
         }
     }
@@ -163,9 +161,9 @@ fn amount(item: &Value, field: &str, name: &str) -> Option<Quantity> {
     Some(&item[field][name]).filter(|value| !value.is_null()).and_then(|value| parse(value).ok())
 }
 
-/// Smaller amounts must not be above larger ones.
-fn ordered(item: &Value, name: &str, defaults: bool, path: &str, errors: &mut Vec<FieldError>) {
-    // Smaller, larger, the field that is blamed, the field whose value is shown, what the two are called.
+/// Checks that `min <= defaultRequest <= default <= max`.
+fn validate_order(item: &Value, name: &str, defaults: bool, path: &str, errors: &mut Vec<FieldError>) {
+    // [lower field, upper field, error path, reported value, lower label, upper label]
     const ORDER: [[&str; 6]; 6] = [
         ["min", "max", "min", "min", "min value", "max value"],
         ["min", "defaultRequest", "defaultRequest", "defaultRequest", "min value", "default request value"],
@@ -174,45 +172,46 @@ fn ordered(item: &Value, name: &str, defaults: bool, path: &str, errors: &mut Ve
         ["min", "default", "default", "min", "min value", "default value"],
         ["default", "max", "default", "max", "default value", "max value"],
     ];
-    for [small, large, blamed, shown, low_name, high_name] in ORDER.into_iter().take(if defaults { ORDER.len() } else { 1 }) {
+    for [small, large, error_field, value_field, low_name, high_name] in ORDER.into_iter().take(if defaults { ORDER.len() } else { 1 }) {
         if let (Some(low), Some(high)) = (amount(item, small, name), amount(item, large, name))
             && low > high
         {
             let text = |field: &str| item[field][name].as_str().unwrap_or_default();
-            let why = format!("{low_name} {} is greater than {high_name} {}", text(small), text(large));
-            errors.push(FieldError::invalid(format!("{path}.{blamed}[{name}]"), item[shown][name].clone(), why));
+            let message = format!("{low_name} {} is greater than {high_name} {}", text(small), text(large));
+            errors.push(FieldError::invalid(format!("{path}.{error_field}[{name}]"), item[value_field][name].clone(), message));
         }
     }
 }
 
-/// How far a limit may be above its request: at least 1, at most what minimum and maximum leave.
-fn ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that `maxLimitRequestRatio` is between 1 and `max / min`.
+fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     let Some(ratio) = amount(item, "maxLimitRequestRatio", name) else { return };
     let value = &item["maxLimitRequestRatio"][name];
-    let (path, shown) = (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
+    let (path, formatted) = (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
     if ratio < Quantity::from_value(1) {
-        errors.push(FieldError::invalid(&path, value.clone(), format!("ratio {shown} is less than 1")));
+        errors.push(FieldError::invalid(&path, value.clone(), format!("ratio {formatted} is less than 1")));
     }
     if let (Some(min), Some(max)) = (amount(item, "min", name), amount(item, "max", name)) {
         #[allow(clippy::cast_precision_loss)]
         let number = |quantity: Quantity| quantity.nano as f64;
-        let most = number(max) / number(min);
-        if number(ratio) / number(Quantity::from_value(1)) > most {
-            errors.push(FieldError::invalid(path, value.clone(), format!("ratio {shown} is greater than max/min = {most:.6}")));
+        let max_ratio = number(max) / number(min);
+        if number(ratio) / number(Quantity::from_value(1)) > max_ratio {
+            errors.push(FieldError::invalid(path, value.clone(), format!("ratio {formatted} is greater than max/min = {max_ratio:.6}")));
         }
     }
 }
 
-/// Of what cannot be promised twice, a container is given as much as it may use.
-fn exact(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
+/// Checks that the default request equals the default limit for resources that cannot be
+/// overcommitted.
+fn validate_no_overcommit(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     if let (Some(limit), Some(request)) = (amount(item, "default", name), amount(item, "defaultRequest", name))
-        && resource_names::exclusive(name)
+        && resource_names::is_exclusive(name)
         && text(item, "type") != "Pod"
         && limit != request
     {
-        let shown = |field: &str| item[field][name].as_str().unwrap_or_default();
-        let why = format!("default value {} must equal to defaultRequest value {} in {name}", shown("default"), shown("defaultRequest"));
-        errors.push(FieldError::invalid(format!("{path}.defaultRequest[{name}]"), item["defaultRequest"][name].clone(), why));
+        let formatted = |field: &str| item[field][name].as_str().unwrap_or_default();
+        let message = format!("default value {} must equal to defaultRequest value {} in {name}", formatted("default"), formatted("defaultRequest"));
+        errors.push(FieldError::invalid(format!("{path}.defaultRequest[{name}]"), item["defaultRequest"][name].clone(), message));
     }
 }
 

@@ -1,8 +1,8 @@
-//! Cases of ResourceQuotas and LimitRanges: upstream's texts. In: nothing. Never: anything but assertions.
+//! Tests for ResourceQuota and LimitRange validation messages.
 
 use super::*;
 
-fn texts(errors: &[FieldError]) -> String {
+fn join_errors(errors: &[FieldError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
@@ -36,8 +36,8 @@ fn quotas() {
     ];
     for (spec, expected) in rows {
         let mut errors = vec![];
-        resource_quota(&json!({"spec": spec}), None, &mut errors);
-        assert_eq!(texts(&errors), expected, "{spec}");
+        validate_resource_quota(&json!({"spec": spec}), None, &mut errors);
+        assert_eq!(join_errors(&errors), expected, "{spec}");
     }
 }
 
@@ -75,7 +75,7 @@ fn limit_ranges() {
     ];
     for (limit, expected) in rows {
         let mut errors = vec![];
-        limit_range(&json!({"spec": {"limits": [limit]}}), &mut errors);
-        assert_eq!(texts(&errors), expected, "{limit}");
+        validate_limit_range(&json!({"spec": {"limits": [limit]}}), &mut errors);
+        assert_eq!(join_errors(&errors), expected, "{limit}");
     }
 }

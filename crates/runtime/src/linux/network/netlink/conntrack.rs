@@ -67,7 +67,7 @@ pub fn delete_stale_flows(old: &Forwarding, new: &Forwarding) -> io::Result<()> 
     if removed.is_empty() {
         return Ok(());
     }
-    let mut socket = bridge_netns::on(|| Socket::open(Some(NETFILTER)))?;
+    let mut socket = bridge_netns::run(|| Socket::open(Some(NETFILTER)))?;
     for entry in socket.request(Request { message_type: IPCTNL_MSG_CT_GET, attributes: Vec::new() }, NLM_F_DUMP)? {
         let Some(tuple) = find_stale_tuple(&entry, &removed) else { continue };
         let attributes = vec![DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.to_vec())];

@@ -33,12 +33,14 @@ const POD_ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(112);
 pub type HardwareAddress = [u8; 6];
 
 /// An rtnetlink connection to one network namespace, usable from any thread.
+///
+/// All methods return the kernel's errno if the socket fails or the request is rejected.
 pub struct Netlink(Socket);
 
 impl Netlink {
     /// Connects to the network namespace of the Pod bridge.
     pub fn open() -> io::Result<Self> {
-        bridge_netns::on(Self::open_here)
+        bridge_netns::run(Self::open_here)
     }
 
     /// Connects to the calling thread's network namespace.

@@ -72,6 +72,7 @@ pub fn find_attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     attribute.into_inner().get(NLA_HEADER_SIZE..length)
 }
 
+/// Converts a decoding error to `InvalidData`.
 pub fn to_io_error(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

@@ -67,7 +67,7 @@ unsafe fn finish_checkpoint(database: *mut sqlite3_file) {
     unsafe {
         let (code, mut index) = (sync(database, ffi::SQLITE_SYNC_NORMAL), null_mut());
         if code != SQLITE_OK && unix!(xShmMap(database, 0, INDEX_REGION_BYTES, 0, &raw mut index)) == SQLITE_OK && !index.is_null() {
-            tracing::warn!(error = %ffi::Error::new(code), "the database could not be synced; its whole log will be copied again");
+            tracing::warn!(error = %ffi::Error::new(code), "failed to sync the database; the entire write-ahead log will be checkpointed again");
             AtomicU32::from_ptr(index.byte_offset(BACKFILL_OFFSET).cast()).store(0, Ordering::SeqCst);
         }
     }
